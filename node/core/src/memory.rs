@@ -19,6 +19,7 @@ mod permit;
 mod pressure;
 mod requests;
 mod reserve;
+mod spare;
 #[cfg(test)]
 mod tests;
 
@@ -44,3 +45,4 @@ pub use pressure::{Growth, Pressure};
 pub use requests::RequestBytes;
 #[doc(hidden)]
 pub use reserve::raft_group_reserve;
+pub(crate) use spare::trim;

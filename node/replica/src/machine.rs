@@ -207,7 +207,7 @@ impl Machine {
         let name = self.leader.as_ref()?.pumps.set.short_of_pending_permits(self.state.consumers(), &self.budget)?;
         Some(format!(
             "consumer {name} waits for acks below its max_ack_pending: unacknowledged messages fill their share of \
-             its leader's memory; delete abandoned consumers or raise the memory limit"
+             memory; delete abandoned consumers or raise the memory limit"
         ))
     }
 

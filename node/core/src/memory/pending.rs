@@ -2,8 +2,8 @@
 //!
 //! They are replicated state, so nothing can take them from a consumer that was abandoned. The node can only keep such
 //! consumers from using up what others need. Half of its share is free to take, and more while it has spare memory.
-//! After that it is *crowded*: a quarter is divided equally among all consumers, and a quarter takes permits. These
-//! count by account and by stream, and half of them are only for consumers that have acknowledged a message.
+//! After that it is *crowded*: a quarter is divided equally among all consumers, and a quarter takes permits at the
+//! leader. These count by account and by stream, and half are only for consumers that have acknowledged a message.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -46,16 +46,16 @@ impl GroupBudget {
     }
 }
 
-/// One consumer's permit for the pending messages beyond its equal part. It has none unless the node is crowded.
+/// One consumer's permit for the pending messages beyond its equal part. It is needed only while the node is crowded.
 #[derive(Debug, Default)]
 pub(crate) struct PendingPermit(Option<Permit>);
 
 impl PendingPermit {
     /// Sets the permit to what `pending` messages need, as far as it is granted. Returns whether it covers them all.
     #[inline]
-    pub(crate) fn cover(&mut self, pending: u64, has_acked: impl FnOnce() -> bool, budget: &GroupBudget) -> bool {
+    pub(crate) fn cover(&mut self, pending: u64, has_acked: bool, budget: &GroupBudget) -> bool {
         if budget.is_crowded() {
-            return self.resize(pending, if has_acked() { Purpose::Pending } else { Purpose::FirstPending }, budget);
+            return self.resize(pending, if has_acked { Purpose::Pending } else { Purpose::FirstPending }, budget);
         }
         self.0 = None;
         true

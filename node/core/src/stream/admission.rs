@@ -277,6 +277,15 @@ impl Admission {
         }
     }
 
+    /// Frees what bursts have left in its buffers. Call it on each tick.
+    #[doc(hidden)]
+    pub fn trim(&mut self, state: &StreamState) {
+        self.sync(state);
+        crate::memory::trim!(self.sealed, self.republished);
+        self.in_flight.trim();
+        self.batches.trim();
+    }
+
     /// The settings that will be in force when the next entry applies.
     fn settings<'a>(&'a self, state: &'a StreamState) -> &'a Settings {
         self.in_flight.settings.as_ref().map_or(state.settings(), |(_, settings)| settings)

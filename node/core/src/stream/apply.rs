@@ -306,6 +306,15 @@ impl StreamState {
         Applied { outcome: entry.outcome, stored, removed: removals.ranges, removed_count: removals.count, events }
     }
 
+    /// Frees the lists of what the last entry removed from the consumers. The leader's pumps must have seen them.
+    #[doc(hidden)]
+    pub fn forget_removals(&mut self) {
+        if !self.is_applying() {
+            self.consumers.set_removed(None);
+            self.consumers.clear_abandoned();
+        }
+    }
+
     /// Advances the applied position past a Raft entry that has no frame.
     pub fn skip(&mut self, at: LogPosition) {
         assert!(at <= self.applied || !self.is_applying(), "entry {} follows an unfinished one", at.index);

@@ -15,6 +15,7 @@ use super::limits::Settings;
 use crate::consumer::Filters;
 use crate::frame::{Frame, FrameBuilder, FrameKind};
 use crate::ids::{Ordinal, StreamSeq, Timestamp};
+use crate::memory::trim;
 use crate::message_size::excess;
 use crate::subject_index::SubjectIndex;
 
@@ -118,6 +119,13 @@ impl InFlight {
         while self.lens.pop_back_if(|(seq, _)| *seq > last_seq).is_some() {}
         // The next lookup rebuilds this from the sealed frames.
         self.subjects = None;
+    }
+
+    pub(super) fn trim(&mut self) {
+        trim!(self.pending, self.lens, self.removals, self.interest);
+        self.counters.trim();
+        self.schedules.trim();
+        self.ended_schedules.trim();
     }
 
     pub(super) fn push(&mut self, pending: Pending) {

@@ -71,6 +71,7 @@ impl Machine {
             fx.push(Effect::Advise(Advisory::BatchAbandoned { batch, reason: why.as_str() }));
         }
         leader.in_flight.shrink_to(16);
+        leader.admission.trim(state);
         leader.pumps.set.sweep(listeners, now);
         leader.pumps.set.trim();
         self.await_missed_read(fx);
@@ -119,6 +120,7 @@ impl Machine {
             fx.push(Effect::SaveLosses);
         }
         self.is_reindexing = self.cool_history();
+        self.state.forget_removals();
         self.store.release_idle();
         self.tags.0.lock().tick(now);
         self.rewinds.tick(now);

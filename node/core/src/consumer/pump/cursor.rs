@@ -7,9 +7,9 @@ use roaring::RoaringTreemap;
 use super::super::config::Filters;
 use super::super::state::{ConsumerState, before};
 use super::super::view::MessageView;
-use super::trim::trim;
 use crate::budget::Budget;
 use crate::ids::StreamSeq;
+use crate::memory::trim;
 use crate::stream::StreamState;
 use crate::subject_index::{PerSubject, Selection};
 
@@ -342,8 +342,10 @@ impl Cursor {
 
     /// The matches that are dropped because memory `is_short` are searched for again.
     pub(super) fn trim(&mut self, is_short: bool) {
-        if is_short {
+        if is_short && self.ahead.len() > AHEAD_MIN {
             self.ahead.truncate(AHEAD_MIN);
+            // The next search doubles it again, so only a consumer that uses its matches keeps finding many.
+            self.ahead_max = (self.ahead_max / 4).max(AHEAD_MIN);
         }
         trim!(self.ahead);
     }

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 
-use super::trim::trim;
 use crate::ids::StreamSeq;
+use crate::memory::trim;
 
 /// The hash of a key's tokens. Keys that collide share one order, which costs only parallelism.
 pub(super) type Key = u64;

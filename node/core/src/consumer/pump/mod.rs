@@ -190,7 +190,9 @@ pub struct ConsumerPump {
     /// The memory of the acks that have come since the log last caught up, and the permit for it if that is much.
     ack_memory: (usize, Option<Permit>),
     pending_permit: PendingPermit,
-    /// The last turn had a request and a new message, and that permit could not grow.
+    /// A client has acknowledged a message. Of earlier leaders, only the ack floor tells.
+    has_acked: bool,
+    /// The last turn had a request and a new message, and no memory for it to be pending.
     lacks_pending_permit: bool,
     /// For the dead letters that its pending messages can become.
     letters_permit: Option<Permit>,
@@ -246,6 +248,7 @@ impl ConsumerPump {
             permits: permits::TurnPermits::default(),
             ack_memory: (0, None),
             pending_permit: PendingPermit::default(),
+            has_acked: state.ack_floor().consumer.get() > 0,
             lacks_pending_permit: false,
             letters_permit: None,
             lacks_letters_permit: false,
@@ -313,6 +316,7 @@ impl ConsumerPump {
     pub fn on_ack(&mut self, ack: Ack, now: Timestamp) {
         self.last_activity = now;
         self.last_ack_at = Some(now);
+        self.has_acked |= matches!(ack.verb, AckVerb::Ack | AckVerb::Next(_) | AckVerb::Term { .. });
         if self.reserve_for_ack(&ack) {
             self.acks.push_back(ack);
         }

@@ -6,7 +6,7 @@ use super::super::op::ConsumerId;
 use super::requests::Waiting;
 use super::{Listeners, Token};
 use crate::ids::Timestamp;
-use crate::memory::Capacity;
+use crate::memory::{Capacity, trim};
 
 /// The bytes that one consumer assigns in a turn, besides its last message.
 pub(super) const TURN_BYTES: usize = 1 << 20;
@@ -105,6 +105,10 @@ impl HeldPermits {
             .pop_front_if(|(id, token, expires, _)| *expires <= now || !is_in_flight(*id, *token))
             .is_some()
         {}
+    }
+
+    pub(super) fn trim(&mut self) {
+        trim!(self.sending, self.logging);
     }
 
     pub(super) fn next_expiry(&self) -> Option<Timestamp> {

@@ -7,7 +7,6 @@ use super::super::set::ConsumerSet;
 use super::super::state::ConsumerState;
 use super::super::view::MessageView;
 use super::{Ack, AckVerb, ConsumerPump, GroupRequest, PullRequest, PumpSet};
-use crate::ids::Timestamp;
 use crate::memory::{FirstUse, GroupBudget, Growth, PENDING_RESERVED, Permit, Pressure, Purpose, Standing};
 use crate::stream::StreamState;
 
@@ -68,10 +67,8 @@ impl PumpSet {
         if !budget.is_crowded() {
             return None;
         }
-        let refused = self.iter().filter(|pump| pump.lacks_pending_permit);
-        let refused = refused.filter_map(|pump| Some((pump, consumers.get(pump.id)?)));
-        let (_, named) = refused.min_by_key(|(pump, state)| !has_acked(pump.last_ack_at, state))?;
-        Some(named.config().name.as_str())
+        let named = self.iter().filter(|pump| pump.lacks_pending_permit).min_by_key(|pump| !pump.has_acked)?;
+        Some(consumers.get(named.id)?.config().name.as_str())
     }
 
     /// The name of a consumer that has messages to deliver and may not, because the pending messages of all the node's
@@ -127,19 +124,15 @@ impl ConsumerPump {
             Some(Pressure::High) => ACK_PENDING_HIGH,
             Some(Pressure::Critical) => PENDING_RESERVED,
         };
-        if pending >= max {
-            return false;
-        }
-        let is_covered = self.cover_pending(pending + 1, state);
+        let is_covered = pending < max && self.cover_pending(pending + 1);
         self.lacks_pending_permit = !is_covered && self.cursor.pending(state, view) + self.waiting_count() > 0;
         is_covered
     }
 
     /// Makes the permit follow the number of pending messages. Inherited ones count too, or each new leader would grant
     /// the whole share again.
-    pub(super) fn cover_pending(&mut self, pending: u64, state: &ConsumerState) -> bool {
-        let Self { budget: Some(budget), pending_permit, last_ack_at, .. } = self else { return true };
-        pending_permit.cover(pending, || has_acked(*last_ack_at, state), budget)
+    pub(super) fn cover_pending(&mut self, pending: u64) -> bool {
+        self.budget.as_ref().is_none_or(|budget| self.pending_permit.cover(pending, self.has_acked, budget))
     }
 
     pub(super) fn pending_letters_max(&self, stream: &StreamState) -> u64 {
@@ -201,11 +194,6 @@ impl ConsumerPump {
         }
         is_granted
     }
-}
-
-/// The ack floor survives a failover, but stays at zero behind a first message that fails.
-fn has_acked(last_ack_at: Option<Timestamp>, state: &ConsumerState) -> bool {
-    last_ack_at.is_some() || state.ack_floor().consumer.get() > 0
 }
 
 fn standing(has_message: bool, view: &dyn MessageView) -> Standing {

@@ -8,10 +8,9 @@ use hashbrown::HashMap;
 use super::super::config::ConsumerConfig;
 use super::super::status::{Status, Unserved};
 use super::no_wait::ProposalWait;
-use super::trim::trim;
 use super::{EndReason, GroupRequest, Listeners, PullRequest, PumpAction, Ticket};
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
-use crate::memory::Permit;
+use crate::memory::{Permit, trim};
 
 /// The most requests without capacity that a turn passes over.
 const ASIDE_MAX: usize = 1024;

@@ -21,8 +21,6 @@ struct Slot {
     last_match: StreamSeq,
     /// Whether messages were unacknowledged at the last poll.
     had_pending: bool,
-    /// Whether it is listed in `untrimmed`.
-    is_untrimmed: bool,
 }
 
 /// The pumps of all consumers of one stream, and which of them need a poll.
@@ -42,7 +40,7 @@ pub struct PumpSet {
     /// The pump that was polled last: the next turn begins after it.
     polled: Option<ConsumerId>,
     /// The pumps that were polled since their buffers were last trimmed.
-    untrimmed: Vec<ConsumerId>,
+    untrimmed: BTreeSet<ConsumerId>,
     /// Whether the node was short of memory at that time.
     was_short: bool,
     parked: bool,
@@ -76,10 +74,7 @@ impl PumpSet {
         pump.set_budget(self.budget.clone());
         let id = pump.id();
         self.remove(id);
-        self.slots.insert(
-            id,
-            Box::new(Slot { pump, deadline: None, last_match: last_seq, had_pending: false, is_untrimmed: false }),
-        );
+        self.slots.insert(id, Box::new(Slot { pump, deadline: None, last_match: last_seq, had_pending: false }));
         self.due.insert(id);
     }
 
@@ -251,10 +246,11 @@ impl PumpSet {
             self.untrimmed = self.slots.keys().copied().collect();
         }
         for id in std::mem::take(&mut self.untrimmed) {
-            let Some(slot) = self.slots.get_mut(&id) else { continue };
-            slot.is_untrimmed = false;
-            slot.pump.trim(is_short);
+            if let Some(pump) = self.get_mut(id) {
+                pump.trim(is_short);
+            }
         }
+        self.permits.trim();
     }
 
     /// Polls the pumps that have something to do. Each assigns at most `turn_max` messages.
@@ -296,9 +292,7 @@ impl PumpSet {
                 self.reading.insert(id);
             }
             slot.had_pending = state.pending_count() > 0;
-            if !std::mem::replace(&mut slot.is_untrimmed, true) {
-                self.untrimmed.push(id);
-            }
+            self.untrimmed.insert(id);
             let deadline = slot.pump.next_deadline(state);
             if deadline != slot.deadline {
                 if let Some(old) = std::mem::replace(&mut slot.deadline, deadline) {

@@ -8,8 +8,8 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
 use super::super::state::ConsumerState;
-use super::trim::trim;
 use crate::ids::{StreamSeq, Timestamp};
+use crate::memory::trim;
 
 type Entry = (Timestamp, StreamSeq);
 

@@ -4,14 +4,7 @@
 //! long as they exist.
 
 use super::{ConsumerPump, InFlight, Redelivery};
-
-/// Shrinks each collection to twice its length, and to no less than its first allocation.
-macro_rules! trim {
-    ($($collection:expr),+) => {{
-        $($collection.shrink_to((2 * $collection.len()).max(4));)+
-    }};
-}
-pub(super) use trim;
+use crate::memory::trim;
 
 impl ConsumerPump {
     /// If memory `is_short`, this also drops most of the matches that the cursor has found in advance.

@@ -116,7 +116,6 @@ impl ConsumerPump {
         self.backlog = false;
         self.awaits_read = false;
         self.is_at_undeliverable = false;
-        self.lacks_pending_permit = false;
         if std::mem::take(&mut self.in_flight.refused) {
             self.hold_until = Some(now.plus_ns(REFUSED_PAUSE_NS));
         }
@@ -131,7 +130,7 @@ impl ConsumerPump {
         }
         let pending = current.pending_count() + self.in_flight.new_count;
         self.release_for_letters(pending);
-        self.cover_pending(pending as u64, current);
+        self.cover_pending(pending as u64);
         let mut work = Budget::slice();
         let is_asked = self.requests.wants()
             || !self.arrivals.is_empty()
@@ -228,6 +227,8 @@ impl ConsumerPump {
             // New messages wait behind them.
             self.resync = true;
         }
+        // Without a request, nothing else would drop those that were settled after their timeout.
+        while self.redelivery.ready.pop_front_if(|seq| state.pending(*seq).is_none()).is_some() {}
         if now < self.redelivery.not_before {
             return;
         }
@@ -307,6 +308,7 @@ impl ConsumerPump {
         decided: &mut Decided,
         out: &mut Vec<PumpAction>,
     ) {
+        self.lacks_pending_permit = false;
         let until = state.config().pause_until;
         let before = std::mem::replace(&mut self.resumes_at, until.filter(|until| *until > now));
         let paused = self.resumes_at.is_some();

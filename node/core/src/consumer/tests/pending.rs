@@ -98,6 +98,8 @@ fn a_new_consumer_beside_abandoned_ones_gets_its_batch_after_its_first_ack() {
     fetch_with_new_consumer(&mut leader, 1000);
     let id = leader.create(json!({}));
     assert_eq!(fetch(&mut leader, id, 500), 16);
+    leader.ack(id, 2, AckVerb::Progress);
+    assert_eq!(leader.run(0).len(), 0);
     leader.ack(id, 2, AckVerb::Ack);
     assert_eq!(leader.run(0).len(), 484);
 }
@@ -157,4 +159,12 @@ fn only_a_consumer_that_is_asked_for_messages_and_has_some_is_named_as_limited()
     leader.pumps.sweep(&leader.subscribers, leader.now);
     leader.run(0);
     assert_eq!(named(&leader), None);
+}
+
+#[test]
+fn a_consumer_is_also_named_at_critical() {
+    let (node, _replicas) = node_with(8000, 90);
+    let (mut leader, budget) = stream(&node, "A");
+    assert_eq!(fetch_with_new_consumer(&mut leader, 100), 16);
+    assert!(leader.pumps.short_of_pending_permits(leader.state.consumers(), &budget).is_some());
 }

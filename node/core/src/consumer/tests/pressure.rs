@@ -343,3 +343,18 @@ fn a_message_with_a_free_key_needs_no_memory_for_look_ahead() {
     leader.publish("third", 1);
     assert_eq!(leader.run(0).len(), 1);
 }
+
+#[test]
+fn a_consumer_whose_matches_are_dropped_under_pressure_skips_and_repeats_nothing() {
+    let (mut leader, budget) = source(0, 1 << 30);
+    (0..3000).for_each(|nth| leader.publish(["a", "b"][nth % 2], 1));
+    budget.node().observe(6 << 27);
+    let id = leader.create(json!({"filter_subject": "a", "ack_policy": "none"}));
+    let mut seqs = Vec::new();
+    for _ in 0..5 {
+        leader.pull(id, "a", 300);
+        seqs.extend(leader.run(0).iter().map(|delivery| delivery.seq.get()));
+        leader.pumps.trim();
+    }
+    assert!(seqs.into_iter().eq((1..3000).step_by(2)));
+}

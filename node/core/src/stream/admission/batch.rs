@@ -96,6 +96,10 @@ pub(super) struct OpenBatches {
 }
 
 impl OpenBatches {
+    pub(super) fn trim(&mut self) {
+        crate::memory::trim!(self.open, self.abandoned);
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.open.is_empty()
     }

@@ -3,6 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 
 use crate::ids::StreamSeq;
+use crate::memory::trim;
 
 #[derive(Debug, Default)]
 pub(in crate::stream) struct SubjectNotes<T> {
@@ -32,6 +33,10 @@ impl<T> SubjectNotes<T> {
         while let Some((_, subject)) = self.order.pop_back_if(|(seq, _)| *seq > last) {
             self.pop(&subject, VecDeque::pop_back);
         }
+    }
+
+    pub(super) fn trim(&mut self) {
+        trim!(self.order, self.by_subject);
     }
 
     fn pop(&mut self, subject: &[u8], take: impl FnOnce(&mut VecDeque<(StreamSeq, T)>) -> Option<(StreamSeq, T)>) {
