@@ -11,7 +11,11 @@ from lib.files import scratch
 class Memory(unittest.TestCase):
     def test_pending_messages_are_restored_only_where_they_fit(self):
         backup = Storage(self.enterContext(scratch()))
-        with cluster(1, "--memory-limit", "1GiB") as site, site.client(0) as app, Batches(site.client_ports[0]) as pulls:
+        with (
+            cluster(1, "--memory-limit", "1GiB") as site,
+            site.client(0) as app,
+            Batches(site.client_ports[0]) as pulls,
+        ):
             batches = itertools.batched(fill(app, "S", 1000, 800), 100, strict=True)
             self.assertEqual(sum(len(pulls.fetch("S", some, 1000, seconds=10)) for some in batches), 800_000)
             backup("create", site.admin())
