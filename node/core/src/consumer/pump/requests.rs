@@ -337,7 +337,8 @@ impl Requests {
         let Some(waiting) = self.open.get(&id).filter(|waiting| waiting.unsent == 0) else {
             return;
         };
-        let status = match waiting.ending {
+        // A request that expires while its last messages wait for the log is complete.
+        let status = match waiting.ending.filter(|_| waiting.remaining > 0) {
             Some(Ending::Timeout) => Some(Status::RequestTimeout(waiting.unserved())),
             Some(Ending::NoMessages) => Some(Status::NoMessages),
             Some(Ending::TooLarge) => Some(Status::MessageSizeExceedsMaxBytes(waiting.unserved())),

@@ -70,6 +70,7 @@ pub(super) struct Leader {
     /// Further deliveries reach nobody.
     pub(super) received_max: usize,
     pub(super) notices: Vec<Notice>,
+    pub(super) statuses: Vec<Status>,
     admission: Admission,
     tokens: BTreeMap<Ordinal, (ConsumerId, Token)>,
 }
@@ -97,6 +98,7 @@ impl Leader {
             received: Vec::new(),
             received_max: usize::MAX,
             notices: Vec::new(),
+            statuses: Vec::new(),
             tokens: BTreeMap::new(),
         }
     }
@@ -183,6 +185,7 @@ impl Leader {
                 self.received.push((id, delivery))
             }
             PumpAction::Deliver(delivery) => self.pumps.wake(id).unwrap().undelivered(&delivery, self.now),
+            PumpAction::Status { status, .. } => self.statuses.push(status),
             _ => {}
         }
     }

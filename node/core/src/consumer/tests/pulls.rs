@@ -1,10 +1,13 @@
 //! Pull requests: order, limits, expiry and heartbeats.
 
 use headwater_protocol::ack::AckSubject;
+use serde_json::json;
 
+use super::leader::Leader;
 use super::world::*;
 use crate::consumer::*;
 use crate::ids::{StreamSeq, Timestamp};
+use crate::stream::Settings;
 
 #[test]
 fn requests_are_served_in_turn() {
@@ -257,4 +260,25 @@ fn requests_without_listeners_are_dropped() {
     let actions = world.settle();
     assert_eq!(delivered(&actions), [(1, 1)]);
     assert!(matches!(&actions[0], PumpAction::Deliver(delivery) if &delivery.to[..] == b"here"));
+}
+
+#[test]
+fn a_pull_that_expires_while_its_messages_wait_for_the_log_times_out_only_if_it_lacks_some() {
+    let statuses = |batch| {
+        let mut leader = Leader::new(Settings::default());
+        (0..3).for_each(|_| leader.publish("s", 1));
+        let id = leader.create(json!({}));
+        leader
+            .pumps
+            .wake(id)
+            .unwrap()
+            .pull(PullRequest { expires_ns: Some(SECOND), ..request("a", batch) }, leader.now);
+        leader.poll();
+        leader.now = leader.now.plus_ns(2 * SECOND);
+        leader.poll();
+        assert!(leader.received.is_empty());
+        assert_eq!(leader.run(0).len(), 3);
+        leader.statuses.len()
+    };
+    assert_eq!([3, 4].map(statuses), [0, 1]);
 }
