@@ -4,6 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+/// Below this part of the limit, only headroom keeps a node at `high`.
+const HIGH_ENDS_PERCENT: u64 = 66;
+const HEADROOM: &str =
+    ", because the rest is headroom for copies of unacknowledged messages, long message ids or large configurations";
+
 /// How close a node is to its memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -38,7 +43,9 @@ impl NodeMemory {
             MemoryPressure::High => "messages, streams and durable consumers",
             MemoryPressure::Critical => "messages, streams, consumers, subscriptions and connections",
         };
-        Some(format!("{node} is near its memory limit of {} MiB: new {rejected} are rejected", self.limit_bytes? >> 20))
+        let limit = self.limit_bytes?;
+        let cause = if self.used_bytes < limit / 100 * HIGH_ENDS_PERCENT { HEADROOM } else { "" };
+        Some(format!("{node} is near its memory limit of {} MiB: new {rejected} are rejected{cause}", limit >> 20))
     }
 }
 
@@ -57,4 +64,20 @@ pub struct NodeResources {
     pub memory: NodeMemory,
     /// The size of the volume less its reserve, or `--max-store-size` if that is less. `None` until it is measured.
     pub store_capacity_bytes: Option<u64>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_warning_names_headroom_if_the_use_alone_would_reject_nothing() {
+        let node = |used_bytes| NodeMemory {
+            used_bytes,
+            limit_bytes: Some(1000),
+            pressure: MemoryPressure::High,
+            rejections: 0,
+        };
+        assert_eq!([400, 660].map(|used| node(used).warning("n1").unwrap().contains("headroom")), [true, false]);
+    }
 }

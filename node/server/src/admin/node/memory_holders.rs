@@ -10,6 +10,8 @@ use crate::shard::LocalStreams;
 
 /// An idle replica.
 const REPLICA_BYTES: usize = 100 << 10;
+/// The same without a Raft group.
+const R1_BYTES: usize = 24 << 10;
 /// An idle connection.
 const CONNECTION_BYTES: usize = 6 << 10;
 
@@ -37,15 +39,39 @@ pub(crate) async fn holders(
     for replica in streams.replicas().all() {
         let (state, stored) = replica.read(|view| (view.state.memory_use(replica.leads()), view.state.bytes()));
         let in_memory = if replica.keeps_messages_in_memory() { stored as usize } else { 0 };
-        let own = [REPLICA_BYTES, state.subjects, state.message_ids, state.consumers, state.dead_letters, in_memory];
+        let idle = if replica.is_replicated() { REPLICA_BYTES } else { R1_BYTES };
+        let own = [idle, state.subjects, state.message_ids, state.consumers, state.dead_letters, in_memory];
         sums.iter_mut().zip(own).for_each(|(sum, bytes)| *sum += bytes);
         slice.yield_if_spent().await;
     }
     let names = ["streams", "subjects", "message_ids", "consumers", "dead_letters", "in_memory_messages"];
-    names.into_iter().zip(sums).for_each(|(holder, bytes)| add(holder, bytes));
+    let uncounted = budget.used().saturating_sub(holders.values().sum());
+    holders.extend(names.into_iter().zip(within(sums.map(|bytes| bytes as u64), uncounted)));
     let rest = budget.used().saturating_sub(holders.values().sum());
     // A reply reserves for its peak. Permits for deliveries and letters are left out, because those do not exist yet.
     let replies = rest.min((budget.reserved(Purpose::Replies) + budget.reserved(Purpose::ShortReplies)) as u64);
     holders.extend([(Purpose::Replies.label(), replies), ("other", rest - replies)]);
     holders
+}
+
+/// Scales estimates down alike if they add up to more than was `measured`.
+fn within<const N: usize>(estimates: [u64; N], measured: u64) -> [u64; N] {
+    let sum = estimates.iter().sum::<u64>();
+    if sum <= measured {
+        return estimates;
+    }
+    estimates.map(|bytes| (u128::from(bytes) * u128::from(measured) / u128::from(sum)) as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn estimates_never_exceed_the_measured_use() {
+        assert_eq!(
+            [500, 400, 100].map(|used| within([300, 100, 0], used)),
+            [[300, 100, 0], [300, 100, 0], [75, 25, 0]]
+        );
+    }
 }
