@@ -22,9 +22,17 @@ class Memory(unittest.TestCase):
 
         with cluster(1, "--memory-limit", "64MiB") as site, site.client(0) as app:
             error = backup("restore", site.admin(), fails="Rejected")
-            self.assertRegex(error, r"unacknowledged messages and held dead letters need 6\d MiB, .* of 64 MiB")
+            self.assertRegex(error, r"unacknowledged messages, needs 6\d MiB more; .* of 64 MiB")
             self.assertEqual(names(app), [])
             create(app, "OTHER", 1)
+
+        with cluster(1, "--memory-limit", "128MiB") as site, site.client(0) as app:
+            self.assertIn("would stop all publishes", backup("restore", site.admin(), fails="Rejected"))
+            self.assertEqual(names(app), [])
+
+        with cluster(1, "--memory-limit", "128MiB") as site, site.client(0) as app:
+            backup("restore", site.admin(), "--no-consumers")
+            self.assertEqual(app.request("S"), {"stream": "S", "seq": 1001})
 
         with cluster(1, "--memory-limit", "256MiB") as site, site.client(0) as app:
             backup("restore", site.admin())

@@ -18,6 +18,7 @@ use super::set::ConsumerSet;
 use super::state::{ConsumerState, SequencePair};
 use super::window::{Pending, Window};
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
+use crate::memory::{MemoryBudget, STREAM_COPIES};
 use crate::runs;
 
 const VERSION: u8 = 1;
@@ -62,6 +63,12 @@ impl ConsumerSet {
     /// What the configurations have beyond the ordinary size.
     pub(crate) fn excess_config_bytes(&self) -> u64 {
         self.lookup.excess_config_bytes
+    }
+
+    /// The headroom that `node` would need in all if it also had these consumers.
+    #[doc(hidden)]
+    pub fn headroom_on(&self, node: &MemoryBudget) -> u64 {
+        node.copy_bytes_with(self.pending_count()) + STREAM_COPIES * self.excess_config_bytes()
     }
 
     /// Whether the image needs format level 4.

@@ -85,7 +85,12 @@ impl MemoryBudget {
     /// The sum of every [`Headroom`]. All streams may be copied at once, as when the node starts or catches up.
     #[doc(hidden)]
     pub fn copy_bytes(&self) -> u64 {
-        let excess_pending = self.pending.load(Relaxed).saturating_sub(self.pending_share());
+        self.copy_bytes_with(0)
+    }
+
+    /// The same with so many more `pending` messages.
+    pub(crate) fn copy_bytes_with(&self, pending: usize) -> u64 {
+        let excess_pending = (self.pending.load(Relaxed) + pending as u64).saturating_sub(self.pending_share());
         self.copies.load(Relaxed).saturating_add(excess_pending * PENDING_COPY_BYTES)
     }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use headwater_core::consumer::ConsumerSet;
 use headwater_core::memory::{Growth, MemoryBudget, NO_MEMORY_FOR_STREAM, Reading};
 use headwater_protocol::api::backup::rejected;
 use headwater_protocol::api::error::ApiError;
@@ -54,20 +55,27 @@ pub(super) struct StateMemory {
 }
 
 impl StateMemory {
-    fn check(&self, bytes: u64) -> Result<(), ApiError> {
-        let node = Reading::of(&self.budget);
-        if node.has_reserve(bytes) {
+    /// Checks that writes are still accepted once the node has these consumers. Its measured use includes
+    /// `uploaded_bytes` that are about to be freed.
+    pub(super) fn check_headroom(&self, consumers: &ConsumerSet, uploaded_bytes: u64) -> Result<(), ApiError> {
+        let headroom = consumers.headroom_on(&self.budget);
+        if headroom <= self.budget.copy_bytes()
+            || self.budget.has_headroom(Growth::Stream, headroom.saturating_sub(uploaded_bytes))
+        {
             return Ok(());
         }
+        let need = format!("{} MiB of headroom, which would stop all publishes", headroom.div_ceil(MIB));
+        Err(self.reject(&need, ", or restore without consumers"))
+    }
+
+    fn reject(&self, need: &str, or_else: &str) -> ApiError {
         self.budget.count_rejection(Growth::Stream);
+        let (used, limit) = (self.budget.used() / MIB, self.budget.limit() / MIB);
         let description = format!(
-            "insufficient memory resources available: the stream's consumers, unacknowledged messages and held dead \
-             letters need {} MiB, and the node uses {} of {} MiB; raise its memory limit",
-            bytes.div_ceil(MIB),
-            node.used / MIB,
-            node.limit / MIB
+            "insufficient memory resources available: the stream's state, such as its unacknowledged messages, needs \
+             {need}; with this restore the node uses {used} of {limit} MiB; raise its memory limit{or_else}"
         );
-        Err(ApiError { description: description.into(), ..NO_MEMORY_FOR_STREAM })
+        ApiError { description: description.into(), ..NO_MEMORY_FOR_STREAM }
     }
 
     /// Runs `decode`, which keeps `kept_bytes`, if there are `more_bytes` to spare beyond those. Blocking.
@@ -78,7 +86,9 @@ impl StateMemory {
         decode: impl FnOnce() -> T,
     ) -> Result<T, ApiError> {
         let _turn = self.turn.lock();
-        self.check(kept_bytes + more_bytes)?;
+        if !Reading::of(&self.budget).has_reserve(kept_bytes + more_bytes) {
+            return Err(self.reject(&format!("{} MiB more", (kept_bytes + more_bytes).div_ceil(MIB)), ""));
+        }
         let before = self.budget.used();
         let decoded = decode();
         // A measurement meanwhile has seen only a part.

@@ -193,6 +193,7 @@ impl Staging {
         if *no_consumers {
             consumers.drop_consumers();
         }
+        self.memory.check_headroom(consumers, encoded)?;
         rules.check_consumers(consumers.len(), consumers.has_backfill() || consumers.letters().was_used())?;
         if rules.limits.format_level < FormatLevel::FIVE {
             if consumers.letters().has_retained() {
@@ -210,7 +211,7 @@ impl Staging {
     /// Checks that the archive is complete, and makes the files durable.
     pub(super) fn seal(self, created: Timestamp) -> Result<StagedStream, ApiError> {
         let size = self.size();
-        let Self { stream, group, rules, decoder, restoration, nats, mut blocks, mut dir, .. } = self;
+        let Self { stream, group, rules, memory, decoder, restoration, nats, mut blocks, mut dir, .. } = self;
         let config_json = serde_json::to_string(&rules.options.config).expect("a configuration is plain data");
         let state = if let Some(nats) = nats {
             nats.finish(&rules, &mut blocks, config_json, created)?
@@ -220,6 +221,7 @@ impl Staging {
             let settings = rules.settings(Some(restoration.settings()));
             restoration.finish(stream, settings, config_json, created).map_err(unreadable)?
         };
+        memory.check_headroom(state.consumers(), 0)?;
         let (applied, digest, capture) = (state.applied(), state.digest(), state.capture_image());
         // Encoding then frees the state before it joins the parts of the image.
         drop(state);
