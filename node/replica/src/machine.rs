@@ -41,7 +41,7 @@ use headwater_core::read_lease::ReadLease;
 use headwater_core::replica::ack_gate::{AckGate, StoreProgress};
 use headwater_core::replica::lifecycle::Lifecycle;
 use headwater_core::replica::weakest_mode::WeakestMode;
-use headwater_core::stream::{StreamState, StreamView};
+use headwater_core::stream::{Footprint, StreamState, StreamView};
 use headwater_raft::{Members, SnapshotHead};
 use headwater_storage::blocks::StreamStore;
 use tokio::time::Instant;
@@ -213,6 +213,10 @@ impl Machine {
 
     pub(crate) fn view(&self) -> View<'_> {
         View { state: &self.state, store: &self.store, unsettled: self.log.first_unsettled(), machine: self }
+    }
+
+    pub(crate) fn footprint(&self) -> Footprint {
+        self.state.footprint(if self.is_in_memory { self.store.file_bytes() } else { 0 }, self.budget.node())
     }
 
     pub(crate) fn state(&self) -> &StreamState {

@@ -17,7 +17,7 @@ use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{RaftNodeId, StreamId, Term, Timestamp};
 use headwater_core::memory::{Capacity, MemoryBudget, Pressure};
 use headwater_core::recovery::{Doubts, Stop};
-use headwater_core::stream::StreamState;
+use headwater_core::stream::{Footprint, StreamState};
 use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::api::stream::PeerInfo;
 use headwater_protocol::copy::Batch;
@@ -260,6 +260,15 @@ pub trait CatalogAccess: Send + Sync {
     fn reconcile_again(&self, stream: StreamId);
     /// The next placement of a stream that this node leads. `None` if it stays as it is for now.
     fn next_replicas(&self, entry: &StreamEntry) -> Result<Option<Vec<catalog::Replica>>, PortError>;
+    /// The same, on nodes that have memory for a replica with this `footprint`.
+    #[doc(hidden)]
+    fn next_replicas_for(
+        &self,
+        entry: &StreamEntry,
+        _footprint: Footprint,
+    ) -> Result<Option<Vec<catalog::Replica>>, PortError> {
+        self.next_replicas(entry)
+    }
     /// The formats that may be written, because every node can read them.
     fn format_level(&self) -> FormatLevel;
     /// Records the catalog's format level on this node's disk.

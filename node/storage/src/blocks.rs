@@ -569,6 +569,13 @@ impl StreamStore {
         self.dirty_bytes
     }
 
+    /// The size of the block files that a snapshot would copy. It takes one step for each block.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn file_bytes(&self) -> u64 {
+        self.blocks.iter().filter(|block| !block.dead).map(|block| block.len).sum()
+    }
+
     /// The failure that stopped the store, if there was one. The store issues no more jobs, and has to be reopened.
     #[must_use]
     pub fn failure(&self) -> Option<&FlushError> {

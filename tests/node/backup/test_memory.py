@@ -1,11 +1,24 @@
-"""Restores whose state takes far more memory than its archive."""
+"""Restores and new replicas whose state takes much memory."""
 
 import itertools
+import time
 import unittest
 
-from fixtures import Storage, cluster, create, names
+from fixtures import MIB, Storage, cluster, create, names
 from lib.batches import Batches, fill
 from lib.files import scratch
+from lib.waiting import eventually
+
+SECOND = 10**9
+IN_MEMORY = {"storage": "memory", "metadata": {"headwater.in_memory": "true"}}
+
+
+def publish_long_ids(app, stream, mib):
+    for n in range(mib * MIB // 3000):
+        headers = f"NATS/1.0\r\nNats-Msg-Id: {n:03000}\r\n\r\n"
+        app.send(f"HPUB {stream}.x {len(headers)} {len(headers)}\r\n{headers}")
+    assert "error" not in app.request(f"{stream}.x")
+
 
 
 class Memory(unittest.TestCase):
@@ -37,3 +50,64 @@ class Memory(unittest.TestCase):
         with cluster(1, "--memory-limit", "256MiB") as site, site.client(0) as app:
             backup("restore", site.admin())
             self.assertEqual(app.api("CONSUMER.INFO.S.c799")["num_ack_pending"], 1000)
+
+    def test_long_message_ids_are_restored_only_where_their_headroom_fits(self):
+        backup = Storage(self.enterContext(scratch()))
+        with cluster(1, "--memory-limit", "1GiB") as site, site.client(0) as app:
+            create(app, "OLD", duplicate_window=3 * SECOND)
+            create(app, "NEW", duplicate_window=3600 * SECOND)
+            publish_long_ids(app, "NEW", 32)
+            publish_long_ids(app, "OLD", 32)
+            published = time.monotonic()
+            backup("create", site.admin())
+
+        with cluster(1, "--memory-limit", "128MiB") as site, site.client(0, "shop") as shop:
+            create(shop, "OTHER", 1)
+            error = backup("restore", site.admin(), "--stream=NEW", fails="Rejected")
+            self.assertRegex(error, r"long message ids, needs 6\d MiB of headroom.*duplicate window has passed")
+            time.sleep(max(0, published + 3 - time.monotonic()))
+            backup("restore", site.admin(), "--stream=OLD")
+            self.assertEqual(shop.request("OTHER.x"), {"stream": "OTHER", "seq": 2})
+
+    def test_a_replica_goes_only_to_a_node_that_can_hold_it(self):
+        backup = Storage(self.enterContext(scratch()))
+        with cluster(2, "--memory-limit", "1GiB") as site, site.client(0) as app:
+            create(app, "PAIR", 140, MIB // 2, num_replicas=2, **IN_MEMORY)
+            backup("create", site.admin())
+            app.api("STREAM.DELETE.PAIR")
+
+            site.flags[1][-1:] = ["96MiB", "--tags=small"]
+            site.restart(1)
+            # A new stream begins on the node that leads the fewest.
+            small = {"name": "SMALL", "subjects": ["SMALL.>"], "placement": {"tags": ["small"]}}
+            eventually(lambda: app.api("STREAM.CREATE.SMALL", small))
+            eventually(lambda: "n2" in site.page(0, "/v1/memory")["nodes"])
+            error = backup("restore", site.admin(), fails="Rejected")
+            self.assertRegex(error, r"each replica needs 7\d MiB, which would stop all publishes on node n2")
+            self.assertEqual(names(app), ["SMALL"])
+
+            create(app, "GROWN", 200, MIB // 2, **IN_MEMORY)
+            info = app.api("STREAM.INFO.GROWN")
+            self.assertEqual(info["cluster"]["leader"], "n1")
+
+            def rejections():
+                return site.page(0, "/v1/memory")["nodes"]["n1"]["rejections"]
+
+            def followers():
+                return [it["current"] for it in app.api("STREAM.INFO.GROWN")["cluster"].get("replicas", [])]
+
+            before = rejections()
+            app.api("STREAM.UPDATE.GROWN", info["config"] | {"num_replicas": 2})
+            eventually(lambda: rejections() > before or followers())
+            self.assertEqual(followers(), [])
+            self.assertEqual(app.request("SMALL.x"), {"stream": "SMALL", "seq": 1})
+            app.api("STREAM.PURGE.GROWN")
+            eventually(lambda: followers() == [True])
+
+            # Messages count as they are stored, which is compressed.
+            app.api("STREAM.DELETE.GROWN")
+            create(app, "GROWN", **IN_MEMORY)
+            for _ in range(200):
+                app.request("GROWN.x", "x" * (MIB // 2))
+            app.api("STREAM.UPDATE.GROWN", info["config"] | {"num_replicas": 2})
+            eventually(lambda: followers() == [True])

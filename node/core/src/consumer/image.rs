@@ -60,15 +60,15 @@ impl ConsumerSet {
         }
     }
 
-    /// What the configurations have beyond the ordinary size.
-    pub(crate) fn excess_config_bytes(&self) -> u64 {
-        self.lookup.excess_config_bytes
-    }
-
-    /// The headroom that `node` would need in all if it also had these consumers.
+    /// The headroom that these consumers would add on `node`.
     #[doc(hidden)]
     pub fn headroom_on(&self, node: &MemoryBudget) -> u64 {
-        node.copy_bytes_with(self.pending_count()) + STREAM_COPIES * self.excess_config_bytes()
+        node.copy_bytes_with(self.pending_count()).saturating_sub(node.copy_bytes()) + self.config_copy_bytes()
+    }
+
+    /// The headroom that their large configurations need.
+    pub(crate) fn config_copy_bytes(&self) -> u64 {
+        STREAM_COPIES * self.lookup.excess_config_bytes
     }
 
     /// Whether the image needs format level 4.

@@ -1,12 +1,9 @@
-//! The *image*, a stream's serialized state as a checkpoint stores it, and the *rebuild* of the indexes that it omits.
+//! The *image*, a stream's serialized state as a checkpoint stores it.
 //!
 //! An image holds everything that cannot be derived from the *live* (stored and not removed) messages. The subject
 //! index, the TTLs and the ids of live messages are rebuilt from the block files or their [indexes](super::BlockIndex).
 //! The result is verified against the image's counts and its *digest*, a checksum over the live messages' sequences and
 //! CRCs.
-//!
-//! An R1 stream has no peer to repair it, so its store may report a *hole*: frames that cannot be read. The rebuild
-//! then verifies nothing. It removes the live messages that it did not find, and reports them as [`Lost`].
 //!
 //! | part | encoding |
 //! |---|---|
@@ -22,9 +19,11 @@
 
 mod contents;
 mod nats;
+mod outline;
+mod rebuild;
 mod restore;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use roaring::RoaringTreemap;
@@ -32,24 +31,24 @@ use serde::{Deserialize, Serialize};
 
 pub use self::contents::Span;
 pub use self::nats::{NatsExport, NatsExportError, NatsImport, NatsImported, NatsOutput};
+pub(super) use self::outline::{Outline, outline};
+use self::rebuild::IdEntry;
+pub(super) use self::rebuild::RebuildCounts;
+pub use self::rebuild::{Lost, Mismatch};
 pub(super) use self::restore::is_deliverable_subject;
 pub use self::restore::{Restoration, RestorePoint};
-use super::apply::SeqRange;
 use super::consumers::ConsumerSet;
 use super::dead_letters::Received;
 use super::dedup::{DedupWindow, IdQueue};
 use super::digest::Digest;
-use super::headers;
 use super::history::HistoryReader;
 use super::limits::Settings;
 use super::origin::{Cursor, OriginId};
 use super::schedule::Schedules;
 use super::state::StreamState;
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::consumer::letters::Body;
 use crate::crc::{crc32c, crc32c_append};
 use crate::durability::DurabilityState;
-use crate::frame::{Frame, FrameKind, Record, RecordFlags};
 use crate::ids::{Generation, LogPosition, Ordinal, StreamId, StreamSeq, Term, Timestamp};
 use crate::memory::STREAM_COPIES;
 use crate::runs;
@@ -79,18 +78,6 @@ const DELETED_MAX: u64 = 1 << 40;
 /// Runs of removed messages from this length on are listed before they are inserted.
 const LONG_RUN: u64 = 32;
 
-/// The rebuilt state does not match its image.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{what} mismatch: {found} in the blocks, {expected} in the checkpoint")]
-pub struct Mismatch {
-    /// What differs.
-    pub what: &'static str,
-    /// What the image says.
-    pub expected: u64,
-    /// What the blocks hold.
-    pub found: u64,
-}
-
 #[derive(Debug, Serialize, Deserialize)]
 struct Head {
     id: StreamId,
@@ -118,65 +105,6 @@ struct Head {
     received: Received,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     restored_from: Option<Cursor>,
-}
-
-#[derive(Debug)]
-struct IdEntry {
-    id: Bytes,
-    seq: StreamSeq,
-    ts: Timestamp,
-}
-
-/// The progress of a rebuild, and the totals of the live messages that it has found.
-#[derive(Debug, Default)]
-pub(super) struct RebuildCounts {
-    /// The sequence after the last one that was found.
-    pub(super) next: StreamSeq,
-    pub(super) messages: u64,
-    pub(super) bytes: u64,
-    pub(super) digest: Digest,
-    /// The ids of removed messages from the image, ascending. They are merged with the ids from the frames, so that the
-    /// duplicate window is filled in sequence order.
-    ids: VecDeque<IdEntry>,
-    /// Some frames cannot be read.
-    pub(super) has_holes: bool,
-    /// The ranges of sequences that the rebuild did not find, ascending. They are recorded only after a hole, because
-    /// until then they can only be removed messages.
-    missing: Vec<SeqRange>,
-}
-
-/// Live messages that were lost because their frames are unreadable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lost {
-    /// The number of lost messages.
-    pub messages: u64,
-    /// The first lost sequence.
-    pub first: StreamSeq,
-    /// The last lost sequence.
-    pub last: StreamSeq,
-}
-
-impl Lost {
-    fn followed_by(self, later: Self) -> Self {
-        Self { messages: self.messages + later.messages, first: self.first, last: later.last }
-    }
-}
-
-impl RebuildCounts {
-    /// Moves the ids from the image that precede `end` into the window.
-    fn restore_ids(&mut self, end: StreamSeq, window: &mut DedupWindow) {
-        while let Some(IdEntry { id, seq, ts }) = self.ids.pop_front_if(|entry| entry.seq < end) {
-            window.insert(&id, seq, ts);
-        }
-    }
-
-    /// Records that the next sequence found is `to`, so the ones before it are missing.
-    pub(super) fn skip_to(&mut self, to: StreamSeq) {
-        let first = self.next.max(StreamSeq::FIRST);
-        if self.has_holes && first < to {
-            self.missing.push(SeqRange { first, last: StreamSeq::new(to.get() - 1) });
-        }
-    }
 }
 
 /// The content of an image. It shares message ids and pending messages with the state, which copies them on write.
@@ -268,35 +196,6 @@ fn unseal(image: &[u8]) -> Result<(Reader<'_>, u8), DecodeError> {
     Ok((read, version))
 }
 
-/// The parts of an image that take more memory when they are decoded.
-pub(super) struct Outline<'a> {
-    pub(super) long_runs: usize,
-    pub(super) ids_and_schedules: usize,
-    pub(super) consumers: &'a [u8],
-}
-
-pub(super) fn outline(image: &[u8]) -> Result<Outline<'_>, DecodeError> {
-    let (mut read, version) = unseal(image)?;
-    let skip = |read: &mut Reader<'_>, numbers: usize| (0..numbers).try_for_each(|_| read.varint().map(drop));
-    read.bytes()?;
-    if read.u8()? != 0 {
-        read.bytes()?;
-    }
-    let mut long_runs = 0;
-    for _ in 0..read.count()? {
-        skip(&mut read, 1)?;
-        long_runs += usize::from(read.varint()? >= LONG_RUN);
-    }
-    let ids = read.count()?;
-    for _ in 0..ids {
-        read.bytes()?;
-        skip(&mut read, 2)?;
-    }
-    let consumers = read.bytes()?;
-    let schedules = if version == VERSION_WITH_TIMERS { skip(&mut read, 1).and_then(|()| read.count())? } else { 0 };
-    Ok(Outline { long_runs, ids_and_schedules: ids + schedules, consumers })
-}
-
 impl StreamState {
     /// The image. Equal states have equal images.
     pub fn image(&self) -> Vec<u8> {
@@ -306,7 +205,7 @@ impl StreamState {
     /// The [headroom](crate::memory::Headroom) that the copies of its long ids and large consumer configurations need.
     #[doc(hidden)]
     pub fn copy_bytes(&self) -> u64 {
-        id_copy_bytes(&self.dedup) + STREAM_COPIES * self.consumers.excess_config_bytes()
+        id_copy_bytes(&self.dedup) + self.consumers.config_copy_bytes()
     }
 
     /// Captures what the image holds, so that another thread can encode it.
@@ -422,7 +321,7 @@ impl StreamState {
             received: head.received,
             restored_from: head.restored_from,
             damaged: None,
-            rebuild: Some(Box::new(RebuildCounts { ids: ids.into(), ..RebuildCounts::default() })),
+            rebuild: Some(Box::new(RebuildCounts::with_ids(ids))),
             applying: None,
             garbage: Vec::new(),
         };
@@ -445,129 +344,6 @@ impl StreamState {
             && self.ordinal.is_countable()
             && self.applied.is_countable();
         if fits { Ok(()) } else { Err(DecodeError::Unknown("state image: counters")) }
-    }
-
-    /// Adds one frame from the blocks to the rebuild. Frames must arrive oldest first. Other kinds of frames are
-    /// ignored, as are messages that are beyond the image or were already seen. A removed message contributes at most
-    /// its id.
-    pub fn rebuild(&mut self, frame: &Frame) {
-        let header = frame.header();
-        if header.kind != FrameKind::Messages || header.stream != self.id {
-            return;
-        }
-        let Some(mut counts) = self.rebuild.take() else {
-            return;
-        };
-        for record in frame.records() {
-            if record.seq > self.last_seq || record.seq < counts.next {
-                continue;
-            }
-            counts.skip_to(record.seq);
-            counts.next = record.seq.next();
-            self.rebuild_id(&mut counts, &record);
-            if self.is_live(record.seq) {
-                counts.messages += 1;
-                counts.bytes += self.len_of(&record);
-                counts.digest.add(record.seq, record.crc);
-                self.index_derived(&record);
-            }
-        }
-        self.rebuild = Some(counts);
-    }
-
-    /// See [`Rebuild::ids`](super::Rebuild::ids).
-    pub(super) fn rebuild_ids(&mut self, frame: &Frame) {
-        let Some(mut counts) = self.rebuild.take() else { return };
-        for record in frame.records() {
-            self.rebuild_id(&mut counts, &record);
-        }
-        self.rebuild = Some(counts);
-    }
-
-    fn rebuild_id(&mut self, counts: &mut RebuildCounts, record: &Record<'_>) {
-        // A message that was removed before the stream's time was set back may carry a time in the future. Its id
-        // is taken only from the image, which has the corrected time.
-        if record.flags.has(RecordFlags::HAS_MSG_ID)
-            && self.log_time.since_ns(record.ts) < self.settings.duplicate_window_ns
-            && (record.seq > self.rewound_at || self.is_live(record.seq))
-            && let Some(id) = headers::msg_id(record.headers())
-        {
-            counts.restore_ids(record.seq, &mut self.dedup);
-            counts.ids.pop_front_if(|entry| entry.seq == record.seq);
-            self.dedup.insert(id, record.seq, record.ts);
-        }
-    }
-
-    /// Ends the rebuild and verifies it against the image. Returns the lost messages, which only
-    /// [holes](super::Rebuild::hole) can cause.
-    ///
-    /// # Errors
-    /// [`Mismatch`] if there was no hole, and the live messages found differ from the image's. The state must then not
-    /// be used.
-    pub fn finish_rebuild(&mut self) -> Result<Option<Lost>, Mismatch> {
-        Ok(self.finish_rebuild_by_range()?.into_iter().reduce(Lost::followed_by))
-    }
-
-    /// As [`finish_rebuild`](Self::finish_rebuild), with each missing range by itself, oldest first. A report that
-    /// spanned the intact messages in between would, once accepted, hide a later loss of them.
-    ///
-    /// # Errors
-    /// As `finish_rebuild`.
-    #[doc(hidden)]
-    pub fn finish_rebuild_by_range(&mut self) -> Result<Vec<Lost>, Mismatch> {
-        let Some(mut counts) = self.rebuild.take() else {
-            return Ok(Vec::new());
-        };
-        let lost = if counts.has_holes { self.remove_lost(&mut counts) } else { Vec::new() };
-        for (what, expected, found) in [
-            ("messages", self.messages, counts.messages),
-            ("bytes", self.bytes, counts.bytes),
-            ("digest", self.digest.raw(), counts.digest.raw()),
-        ] {
-            if expected != found {
-                self.rebuild = Some(counts);
-                return Err(Mismatch { what, expected, found });
-            }
-        }
-        self.schedules.finish_rebuild();
-        counts.restore_ids(self.last_seq.next(), &mut self.dedup);
-        self.dedup.expire(self.log_time, self.settings.duplicate_window_ns);
-        Ok(lost)
-    }
-
-    /// Removes the live messages that the rebuild did not find, and replaces the image's totals with those found.
-    fn remove_lost(&mut self, counts: &mut RebuildCounts) -> Vec<Lost> {
-        counts.skip_to(self.last_seq.next());
-        let lost_in = |range: &SeqRange| {
-            let (first, last) = (range.first.max(self.first_seq).get(), range.last.get());
-            let len = last.checked_sub(first)? + 1;
-            let messages = len - (self.deleted.rank(last) - self.deleted.rank(first - 1));
-            let first = self.live_from(range.first).next().unwrap_or(range.first);
-            let last = self.last_live_up_to(range.last)?;
-            (messages > 0).then_some(Lost { messages, first, last })
-        };
-        let mut lost: Vec<Lost> = counts.missing.iter().filter_map(lost_in).collect();
-        (self.messages, self.bytes, self.digest) = (counts.messages, counts.bytes, counts.digest);
-        for SeqRange { first, last } in &counts.missing {
-            for seq in self.consumers.letters.retained_in(&(*first..=*last)) {
-                self.consumers.letters.set_body(seq, Some(&Body::Damaged));
-            }
-            let first = (*first).max(self.first_seq);
-            if first <= *last {
-                self.deleted.insert_range(first.get()..=last.get());
-                self.consumers.messages_removed(first, *last);
-            }
-        }
-        if self.messages == 0 {
-            self.first_seq = self.last_seq.next();
-            self.deleted.clear();
-        } else if self.deleted.remove(self.first_seq.get()) {
-            self.advance_first();
-        }
-        // No live message separates the ranges before the first sequence.
-        let passed = lost.partition_point(|range| range.last < self.first_seq);
-        let oldest = lost.drain(..passed).reduce(Lost::followed_by);
-        oldest.into_iter().chain(lost).collect()
     }
 }
 

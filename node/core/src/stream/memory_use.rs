@@ -1,10 +1,13 @@
 //! Estimates of the memory that a stream's state takes, for an administrator who looks for the cause of pressure, and
-//! for a restore that must fit.
+//! for a restore or a new replica that must fit.
+
+use std::ops::Add;
 
 use super::StreamState;
-use super::image::{Outline, outline};
+use super::image::{Outline, id_copy_bytes, outline};
 use crate::codec::DecodeError;
 use crate::consumer::{ConsumerSet, ConsumerState};
+use crate::memory::{Growth, MemoryBudget, Pressure, Reading};
 
 /// A consumer on a follower, besides its configuration.
 const CONSUMER_BYTES: usize = 1536;
@@ -31,7 +34,47 @@ pub struct MemoryUse {
     pub dead_letters: usize,
 }
 
+/// What one more replica of a stream would need of its node's memory, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Footprint {
+    /// What it would use.
+    pub used: u64,
+    /// The [headroom](crate::memory::Headroom) that it would declare.
+    pub headroom: u64,
+}
+
+impl Footprint {
+    /// Whether the node would still accept writes with the replica.
+    pub fn leaves_writes_on(self, node: Reading) -> bool {
+        let needed = node.used.saturating_add(self.used).saturating_add(self.headroom);
+        Pressure::Normal.next(needed, node.limit).admits(Growth::Message)
+    }
+
+    /// Whether the node can hold the replica at all.
+    pub fn fits(self, node: Reading) -> bool {
+        node.has_reserve(self.used)
+    }
+}
+
+impl Add for Footprint {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self { used: self.used + other.used, headroom: self.headroom + other.headroom }
+    }
+}
+
 impl StreamState {
+    /// What a follower needs for this state, and for the `resident_bytes` of blocks that live in memory. Its budget is
+    /// taken to be like that of `node`.
+    #[doc(hidden)]
+    pub fn footprint(&self, resident_bytes: u64, node: &MemoryBudget) -> Footprint {
+        let MemoryUse { subjects, message_ids, consumers, dead_letters } = self.memory_use(false);
+        let used = (subjects + message_ids + consumers + dead_letters) as u64 + resident_bytes;
+        Footprint { used, headroom: id_copy_bytes(&self.dedup) + self.consumers.headroom_on(node) }
+    }
+
     /// What the state of `image` takes on a leader, without the indexes of its messages. It allocates nothing.
     #[doc(hidden)]
     pub fn decoded_bytes(image: &[u8]) -> Result<u64, DecodeError> {

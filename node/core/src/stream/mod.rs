@@ -74,7 +74,7 @@ pub use image::{IMAGE_VERSION, ImageCapture, Lost, Mismatch, Restoration, Restor
 pub use image::{NatsExport, NatsExportError, NatsImport, NatsImported, NatsOutput};
 pub use limits::{Discard, Limits, Retention, Settings, StorageKind, stored_len};
 #[doc(hidden)]
-pub use memory_use::MemoryUse;
+pub use memory_use::{Footprint, MemoryUse};
 pub use origin::{Advance, Cursor, Origin, OriginId, ReplacedSource};
 pub use queries::StreamCounts;
 pub use queries::scan::{Scan, Scanned};

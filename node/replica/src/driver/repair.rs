@@ -66,7 +66,8 @@ impl Driver {
     async fn move_away(&self, mut entry: StreamEntry) -> bool {
         let (catalog, stream) = (&self.env.catalog, &self.spec.name);
         entry.config["num_replicas"] = 3.into();
-        let three = catalog.next_replicas(&entry).ok().flatten().filter(|replicas| replicas.len() == 3);
+        let footprint = self.read(|machine| machine.footprint());
+        let three = catalog.next_replicas_for(&entry, footprint).ok().flatten().filter(|replicas| replicas.len() == 3);
         let Some(mut replicas) = three else { return false };
         replicas.retain(|replica| replica.raft_id != self.spec.raft_id);
         match catalog.propose(CatalogCommand::ResizeStream { id: entry.id, from: entry.group, replicas }).await {

@@ -10,6 +10,7 @@ use headwater_core::memory::{Charge, Pool};
 use headwater_core::read_batch::WaitingRead;
 use headwater_core::read_lease::ReadFrom;
 use headwater_core::recovery::Phase;
+use headwater_core::stream::Footprint;
 use headwater_protocol::api::error::{self, ApiError};
 
 use crate::machine::{Machine, Shown};
@@ -22,6 +23,12 @@ impl Replica {
     /// consumers are read with [`read_in_slices`](Self::read_in_slices).
     pub fn read<T>(&self, read: impl FnOnce(&View<'_>) -> T) -> T {
         self.0.read(|machine| read(&machine.view()))
+    }
+
+    /// What another replica of the stream would need of its node's memory.
+    #[doc(hidden)]
+    pub fn footprint(&self) -> Footprint {
+        self.0.read(|machine| machine.footprint())
     }
 
     /// Repeats `slice` between entries until it has a result. Other tasks run between the calls, and records that were

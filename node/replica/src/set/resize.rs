@@ -119,8 +119,8 @@ impl Replicas {
 /// Proposes the stream's next placement to the catalog. False if the placement stays as it is for now.
 async fn propose_placement(env: &Env, replica: &Replica, entry: &StreamEntry) -> bool {
     let stream = &entry.key.name;
-    let next =
-        env.catalog.next_replicas(entry).inspect_err(|error| tracing::debug!(stream, %error, "no new placement"));
+    let next = env.catalog.next_replicas_for(entry, replica.footprint());
+    let next = next.inspect_err(|error| tracing::debug!(stream, %error, "no new placement"));
     let Ok(Some(replicas)) = next else { return false };
     if !entry.is_replicated() && !salvage::prepare_copy(replica, entry) {
         tracing::debug!(stream, "a corrupt R1 stream is not copied yet");

@@ -197,7 +197,7 @@ pub(super) fn assemble(
     let clock_watch = ClockWatch::new(&transport, &formats);
     let account_watch = AccountWatch::new(&transport, &broker, &meta, &accounts, &streams);
     let holds = Arc::new(Holds::default());
-    let mover = Mover::new(&config, &space, &meta, &nodes, &holds, &streams, &member_keeper);
+    let mover = Mover::new(&config, &space, &meta, &nodes, &placer, &holds, &streams, &member_keeper);
     let balancer = Balancer::new(&transport, &meta, &nodes, &holds, &formats, &placer, &leadership, &mover);
 
     // jetstream

@@ -74,11 +74,12 @@ impl Removals {
     /// Replaces one replica of a stream that this node leads.
     pub(super) async fn peer(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
         let request = self.parse(payload)?;
-        let id = leader_of(&self.meta, &self.streams, account, stream)?.spec().stream;
+        let leader = leader_of(&self.meta, &self.streams, account, stream)?;
+        let id = leader.spec().stream;
         let entry = self.meta.read(|c| c.stream(id).cloned()).ok_or(error::STREAM_NOT_FOUND)?;
         let named = entry.replicas.iter().find(|replica| is_named(&request, &replica.node, replica.raft_id));
         let from = &named.ok_or(error::CLUSTER_PEER_NOT_MEMBER)?.node;
-        let to = self.placer.spare_node(&entry).ok_or(error::PEER_REMAP_FAILED)?;
+        let to = self.placer.spare_node(&entry, leader.footprint()).ok_or(error::PEER_REMAP_FAILED)?;
         self.mover.replace(id, from, &to).await.map_err(move_error)?;
         // The client's next request may cancel the move.
         self.catch_up.after_change().await;

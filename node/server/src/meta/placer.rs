@@ -8,7 +8,8 @@ use headwater_core::catalog::placement::{NoSuitableNodes, PlacementRequest, plac
 use headwater_core::catalog::{Catalog, NodeName, Replica, StreamEntry, StreamKey};
 use headwater_core::cluster::placement::{Conditions, no_peers, replicas_on};
 use headwater_core::ids::StreamId;
-use headwater_core::memory::{Growth, NO_MEMORY_FOR_STREAM};
+use headwater_core::memory::{Growth, NO_MEMORY_FOR_STREAM, Reading};
+use headwater_core::stream::Footprint;
 use headwater_protocol::api::dead_letters;
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::stream_config::{Storage, StreamConfig};
@@ -84,12 +85,34 @@ impl Placer {
     }
 
     /// The node that would get an additional replica of a stream.
-    pub(crate) fn spare_node(&self, stream: &StreamEntry) -> Option<NodeName> {
+    pub(crate) fn spare_node(&self, stream: &StreamEntry, footprint: Footprint) -> Option<NodeName> {
         let count = stream.replicas.len() + 1;
-        let chosen =
-            self.choose_for(stream, count, |catalog, avoid| resized(catalog, stream, count, avoid, None)).ok()?;
+        let choose = |catalog: &Catalog, avoid| resized(catalog, stream, count, avoid, None);
+        let chosen = self.choose_with_memory(stream, count, footprint, choose).ok()?;
         let unreachable = self.nodes.unreachable();
         chosen.into_iter().find(|node| stream.replicas.iter().all(|r| r.node != *node) && !unreachable.contains(node))
+    }
+
+    /// Whether `node` would still accept writes with one more replica. True if its memory is unknown.
+    pub(crate) fn has_memory_for(&self, node: &NodeName, footprint: Footprint) -> bool {
+        self.nodes.id_of(node).and_then(|id| self.memory.reading_of(id)).is_none_or(|it| footprint.leaves_writes_on(it))
+    }
+
+    /// A node that a new stream would need for one of its `followers`, and that would then reject writes.
+    pub(crate) fn short_follower(
+        &self,
+        followers: usize,
+        tags: &BTreeSet<String>,
+        footprint: Footprint,
+    ) -> Option<(NodeName, Reading)> {
+        self.meta.read(|catalog| {
+            let others = catalog.active_nodes().filter(|node| node.id() != self.nodes.own_id());
+            let others: Vec<_> = others.filter(|node| catalog.node_matches(&node.name, tags)).collect();
+            let readings =
+                others.iter().filter_map(|node| Some((node.name.clone(), self.memory.reading_of(node.id())?)));
+            let mut short: Vec<_> = readings.filter(|(_, reading)| !footprint.leaves_writes_on(*reading)).collect();
+            if others.len() - short.len() < followers { short.pop() } else { None }
+        })
     }
 
     /// Whether `node` has turned off the kind of storage that a stream's present nodes give it.
@@ -102,7 +125,11 @@ impl Placer {
     }
 
     /// The next replicas of a stream that this node leads. `None` if they are as wanted, or a move is in progress.
-    pub(crate) fn next_replicas(&self, stream: &StreamEntry) -> Result<Option<Vec<Replica>>, ApiError> {
+    pub(crate) fn next_replicas(
+        &self,
+        stream: &StreamEntry,
+        footprint: Footprint,
+    ) -> Result<Option<Vec<Replica>>, ApiError> {
         // If the new node is lost, the usual plan returns to one replica, on the leader's node.
         if let Some((_, new)) = relocation(stream)
             && !self.nodes.unreachable().contains(&new.node)
@@ -111,7 +138,7 @@ impl Placer {
             return Ok(stream.votes(new.raft_id).then(|| vec![new.clone()]));
         }
         let leader = NodeName::new(self.nodes.own_name());
-        let next = self.choose_for(stream, stream.wanted_replicas(), |catalog, avoid| {
+        let next = self.choose_with_memory(stream, stream.wanted_replicas(), footprint, |catalog, avoid| {
             next_move(catalog, stream, avoid, Some(&leader))
         })?;
         Ok(match next {
@@ -128,6 +155,36 @@ impl Placer {
     fn need_of(&self, stream: &StreamEntry) -> Need {
         let Ok(config) = self.meta.config_in(stream) else { return Need { storage: Storage::File, bytes: 0 } };
         Need::of(&config.api).at_most(self.smallest_limit(stream, config.api.storage))
+    }
+
+    /// Prefers nodes that would still accept writes with a new replica, and never uses one that cannot hold it.
+    fn choose_with_memory<T>(
+        &self,
+        stream: &StreamEntry,
+        replicas: usize,
+        footprint: Footprint,
+        choose: impl Fn(&Catalog, BTreeSet<NodeName>) -> Result<T, NoSuitableNodes>,
+    ) -> Result<T, ApiError> {
+        let short_by = |has_memory: fn(Footprint, Reading) -> bool| -> BTreeSet<NodeName> {
+            self.meta.read(|catalog| {
+                let others = catalog.nodes().filter(|node| stream.replica_on(node.name.as_str()).is_none());
+                let is_short = |id| self.memory.reading_of(id).is_some_and(|reading| !has_memory(footprint, reading));
+                others.filter(|node| is_short(node.id())).map(|node| node.name.clone()).collect()
+            })
+        };
+        let without = |excluded: &BTreeSet<NodeName>| {
+            self.choose_for(stream, replicas, |catalog, avoid| choose(catalog, &avoid | excluded))
+        };
+        let tight = short_by(Footprint::leaves_writes_on);
+        if tight.is_empty() {
+            return without(&tight);
+        }
+        without(&(&tight | &self.nodes.unreachable())).or_else(|_| without(&short_by(Footprint::fits))).or_else(|_| {
+            // The cause is memory only if placement succeeds without that condition.
+            without(&BTreeSet::new())?;
+            self.memory.budget().count_rejection(Growth::Stream);
+            Err(NO_MEMORY_FOR_STREAM)
+        })
     }
 
     /// For an existing stream, `max_bytes` is only a preference, so that it never keeps a node from leaving.

@@ -125,6 +125,7 @@ impl Restoration {
         }
         state.consumers.letters.number_after(created);
         state.finish_rebuild().map_err(|_| ArchiveError::Digest)?;
+        state.dedup.expire(created, settings.duplicate_window_ns);
         let pending = state.consumers.iter().flat_map(|(_, consumer)| consumer.iter_pending());
         let dangling: Vec<StreamSeq> = pending.map(|entry| entry.seq).filter(|seq| !state.is_live(*seq)).collect();
         for seq in dangling {

@@ -191,6 +191,8 @@ pub(crate) enum BalanceError {
     Paused,
     #[error("the leader is pinned, or the target has fallen behind")]
     PinnedOrBehind,
+    #[error("the target has too little memory for the replica")]
+    NoMemory,
     #[error("{0} won the election instead")]
     OtherElected(String),
     #[error("the stream was deleted")]

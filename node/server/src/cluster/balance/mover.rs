@@ -17,6 +17,7 @@ use crate::config::NodeConfig;
 use crate::meta::Meta;
 use crate::meta::moves::{relocated, relocation, reversed};
 use crate::meta::nodes::Nodes;
+use crate::meta::placer::Placer;
 use crate::runtime::{TimeSlice, random_id};
 use crate::shard::LocalStreams;
 use crate::store::space::Space;
@@ -33,6 +34,7 @@ pub(crate) struct Mover {
     budget: Arc<MemoryBudget>,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
+    placer: Arc<Placer>,
     holds: Arc<Holds>,
     streams: Arc<LocalStreams>,
     member_keeper: Arc<MemberKeeper>,
@@ -45,6 +47,7 @@ impl Mover {
         space: &Arc<Space>,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
+        placer: &Arc<Placer>,
         holds: &Arc<Holds>,
         streams: &Arc<LocalStreams>,
         member_keeper: &Arc<MemberKeeper>,
@@ -54,6 +57,7 @@ impl Mover {
             budget: Arc::clone(&config.budget),
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
+            placer: Arc::clone(placer),
             holds: Arc::clone(holds),
             streams: Arc::clone(streams),
             member_keeper: Arc::clone(member_keeper),
@@ -93,6 +97,9 @@ impl Mover {
             return Err(BalanceError::Paused);
         }
         if let Some(from) = &planned.replica_from {
+            if !self.placer.has_memory_for(&planned.to, replica.footprint()) {
+                return Err(BalanceError::NoMemory);
+            }
             return self.replace(planned.stream, from, &planned.to).await;
         }
         if led.is_pinned || !led.followers.contains(&planned.to) {
@@ -116,7 +123,7 @@ impl Mover {
         let is_held = self.holds.is_paused() || self.nodes.is_leaving(self.nodes.own_id()) || is_unfit;
         match self.configured {
             _ if is_held => Mode::Off,
-            // The memory that another replica would need is unknown, so only leaders move.
+            // Several leaders may send a replica here at once, and each sees only its own.
             Mode::All if self.budget.pressure() > Pressure::Normal => Mode::Leaders,
             // The balancer moves mostly file streams, which this node does not take.
             Mode::All if self.space.is_file_store_off() => Mode::Leaders,

@@ -54,7 +54,11 @@ impl Backups {
             format_level: self.formats.get(),
         };
         let store = Arc::clone(&self.store);
-        let memory = StateMemory { budget: Arc::clone(&self.budget), turn: Arc::clone(&self.transfers.decoding) };
+        let memory = StateMemory {
+            budget: Arc::clone(&self.budget),
+            turn: Arc::clone(&self.transfers.decoding),
+            were_writes_rejected: !self.budget.pressure().admits(Growth::Message),
+        };
         let start = move |work: &mut Work| {
             *work = Work::Restore(Box::new(Staging::create(&store, reserved?, caller, options, limits, memory)?));
             Ok(())
@@ -125,8 +129,11 @@ impl Backups {
             Work::Restore(staging) => staging.seal(headwater_host::clock::now()),
             _ => Err(not_a_restore()),
         };
-        let staged = self.transfers.with(id, seal).await?;
-        let created = self.call(Operation::Create(Box::new(staged)), Bytes::new()).await;
+        let (staged, footprint) = self.transfers.with(id, seal).await?;
+        let created = match self.stream_catalog.check_followers(&staged, footprint) {
+            Ok(()) => self.call(Operation::Create(Box::new(staged)), Bytes::new()).await,
+            Err(error) => Err(error),
+        };
         self.transfers.close(id).await;
         if created == Err(CLUSTER_NOT_AVAILABLE) || created == Err(outcome_unknown()) {
             return Err(unavailable("the catalog did not answer; the stream is either restored whole or absent"));

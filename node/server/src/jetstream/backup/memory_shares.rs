@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use headwater_core::consumer::ConsumerSet;
 use headwater_core::memory::{Growth, MemoryBudget, NO_MEMORY_FOR_STREAM, Reading};
 use headwater_protocol::api::backup::rejected;
 use headwater_protocol::api::error::ApiError;
@@ -14,6 +13,7 @@ pub(super) const CLIENT_MEMORY_DIVISOR: u64 = 64;
 /// A frame with a large message may take this share instead.
 pub(super) const FRAME_MEMORY_DIVISOR: u64 = 8;
 const MIB: u64 = 1 << 20;
+const UNACKNOWLEDGED: &str = "unacknowledged messages";
 
 /// What a restore holds in memory at once.
 #[derive(Clone, Copy)]
@@ -52,28 +52,39 @@ pub(super) struct StateMemory {
     pub(super) budget: Arc<MemoryBudget>,
     /// One restore of the node decodes at a time, so that the next one sees what it has taken.
     pub(super) turn: Arc<Mutex<()>>,
+    /// Only a target of dead letters is restored then, and its letters free memory.
+    pub(super) were_writes_rejected: bool,
+}
+
+/// The part of a state that needs the most headroom.
+#[derive(Clone, Copy)]
+pub(super) enum Cause {
+    Consumers,
+    MessageIds,
 }
 
 impl StateMemory {
-    /// Checks that writes are still accepted once the node has these consumers. Its measured use includes
+    /// Checks that writes are still accepted with `headroom` more, which `cause` needs. The measured use includes
     /// `uploaded_bytes` that are about to be freed.
-    pub(super) fn check_headroom(&self, consumers: &ConsumerSet, uploaded_bytes: u64) -> Result<(), ApiError> {
-        let headroom = consumers.headroom_on(&self.budget);
-        if headroom <= self.budget.copy_bytes()
-            || self.budget.has_headroom(Growth::Stream, headroom.saturating_sub(uploaded_bytes))
-        {
+    pub(super) fn check_headroom(&self, cause: Cause, headroom: u64, uploaded_bytes: u64) -> Result<(), ApiError> {
+        let needed = (self.budget.copy_bytes() + headroom).saturating_sub(uploaded_bytes);
+        if headroom == 0 || self.were_writes_rejected || self.budget.has_headroom(Growth::Stream, needed) {
             return Ok(());
         }
+        let (what, or_else) = match cause {
+            Cause::Consumers => (UNACKNOWLEDGED, ", or restore without consumers"),
+            Cause::MessageIds => ("long message ids", ", or restore once their duplicate window has passed"),
+        };
         let need = format!("{} MiB of headroom, which would stop all publishes", headroom.div_ceil(MIB));
-        Err(self.reject(&need, ", or restore without consumers"))
+        Err(self.reject(what, &need, or_else))
     }
 
-    fn reject(&self, need: &str, or_else: &str) -> ApiError {
+    fn reject(&self, what: &str, need: &str, or_else: &str) -> ApiError {
         self.budget.count_rejection(Growth::Stream);
         let (used, limit) = (self.budget.used() / MIB, self.budget.limit() / MIB);
         let description = format!(
-            "insufficient memory resources available: the stream's state, such as its unacknowledged messages, needs \
-             {need}; with this restore the node uses {used} of {limit} MiB; raise its memory limit{or_else}"
+            "insufficient memory resources available: the stream's state, such as its {what}, needs {need}; \
+             with this restore the node uses {used} of {limit} MiB; raise its memory limit{or_else}"
         );
         ApiError { description: description.into(), ..NO_MEMORY_FOR_STREAM }
     }
@@ -87,7 +98,8 @@ impl StateMemory {
     ) -> Result<T, ApiError> {
         let _turn = self.turn.lock();
         if !Reading::of(&self.budget).has_reserve(kept_bytes + more_bytes) {
-            return Err(self.reject(&format!("{} MiB more", (kept_bytes + more_bytes).div_ceil(MIB)), ""));
+            let need = format!("{} MiB more", (kept_bytes + more_bytes).div_ceil(MIB));
+            return Err(self.reject(UNACKNOWLEDGED, &need, ""));
         }
         let before = self.budget.used();
         let decoded = decode();

@@ -13,7 +13,7 @@ use headwater_core::archive::{ArchiveError, Decoder, Item};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::frame::Frame;
 use headwater_core::ids::{Account, GroupId, StreamId, StreamSeq, Timestamp};
-use headwater_core::stream::{Restoration, RestorePoint, StreamState};
+use headwater_core::stream::{Footprint, Restoration, RestorePoint, StreamState};
 use headwater_protocol::api::backup::{RestoreOptions, WRITE_BYTES_MAX, bad_archive, rejected, unavailable};
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::in_memory;
@@ -28,7 +28,7 @@ use headwater_storage::layout;
 
 use self::nats::NatsStaging;
 use self::rules::{Rules, consumer_config};
-use super::memory_shares::{Part, StateMemory};
+use super::memory_shares::{Cause, Part, StateMemory};
 use super::{Caller, json};
 use crate::jetstream::stream_catalog::restore::{StagedStream, replicated_size};
 use crate::store::Store;
@@ -193,7 +193,7 @@ impl Staging {
         if *no_consumers {
             consumers.drop_consumers();
         }
-        self.memory.check_headroom(consumers, encoded)?;
+        self.memory.check_headroom(Cause::Consumers, consumers.headroom_on(&self.memory.budget), encoded)?;
         rules.check_consumers(consumers.len(), consumers.has_backfill() || consumers.letters().was_used())?;
         if rules.limits.format_level < FormatLevel::FIVE {
             if consumers.letters().has_retained() {
@@ -208,11 +208,12 @@ impl Staging {
         Ok(restoration)
     }
 
-    /// Checks that the archive is complete, and makes the files durable.
-    pub(super) fn seal(self, created: Timestamp) -> Result<StagedStream, ApiError> {
-        let size = self.size();
+    /// Checks that the archive is complete, and makes the files durable. Also returns what each replica will need.
+    pub(super) fn seal(self, created: Timestamp) -> Result<(StagedStream, Footprint), ApiError> {
+        let (size, is_in_memory) = (self.size(), self.is_in_memory());
         let Self { stream, group, rules, memory, decoder, restoration, nats, mut blocks, mut dir, .. } = self;
         let config_json = serde_json::to_string(&rules.options.config).expect("a configuration is plain data");
+        let unlisted_ids = nats.as_ref().map(NatsStaging::id_footprint).unwrap_or_default();
         let state = if let Some(nats) = nats {
             nats.finish(&rules, &mut blocks, config_json, created)?
         } else {
@@ -221,7 +222,12 @@ impl Staging {
             let settings = rules.settings(Some(restoration.settings()));
             restoration.finish(stream, settings, config_json, created).map_err(unreadable)?
         };
-        memory.check_headroom(state.consumers(), 0)?;
+        let blocks = blocks.finish().map_err(not_written)?;
+        let resident_bytes = if is_in_memory { blocks.iter().map(|block| block.valid_bytes).sum() } else { 0 };
+        let footprint = state.footprint(resident_bytes, &memory.budget) + unlisted_ids;
+        let is_for_consumers = 2 * state.consumers().headroom_on(&memory.budget) > footprint.headroom;
+        let cause = if is_for_consumers { Cause::Consumers } else { Cause::MessageIds };
+        memory.check_headroom(cause, footprint.headroom, 0)?;
         let (applied, digest, capture) = (state.applied(), state.digest(), state.capture_image());
         // Encoding then frees the state before it joins the parts of the image.
         drop(state);
@@ -233,13 +239,13 @@ impl Staging {
             image: capture.encode().into(),
             digest,
         };
-        let checkpoint = Checkpoint { stream, state, blocks: blocks.finish().map_err(not_written)? };
+        let checkpoint = Checkpoint { stream, state, blocks };
         checkpoint.publish(&*dir.disk, &dir.path).map_err(not_written)?;
         // The catalog is about to rely on the directory's name. Its creation has synced that, unless an earlier attempt
         // created the directory and failed before the fsync.
         dir.path.parent().map_or(Ok(()), |parent| dir.disk.sync_dir(parent)).map_err(not_written)?;
         dir.is_sealed = true;
-        Ok(StagedStream { size, config: rules.options.config, created })
+        Ok((StagedStream { size, config: rules.options.config, created }, footprint))
     }
 }
 

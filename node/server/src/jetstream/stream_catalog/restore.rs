@@ -3,6 +3,8 @@
 use headwater_core::account::storage::StreamSize;
 use headwater_core::catalog::{CatalogCommand, CatalogRefusal, CatalogResponse, RestoreCommand, StreamKey};
 use headwater_core::ids::{Account, NodeId, StreamId, Timestamp};
+use headwater_core::memory::{Growth, NO_MEMORY_FOR_STREAM};
+use headwater_core::stream::Footprint;
 use headwater_protocol::api::backup::{STREAM_EXISTS, rejected, unavailable};
 use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::api::stream_config::{Storage, StreamConfig};
@@ -10,6 +12,7 @@ use headwater_protocol::api::stream_rules;
 use serde::{Deserialize, Serialize};
 
 use super::{ChangeError, StreamCatalog, account_limits, floor, required_tags};
+use crate::jetstream::dead_letters::lists_existing_source;
 use crate::store::limits::Need;
 
 /// A stream whose files are complete and durable on one node.
@@ -47,6 +50,27 @@ impl StreamCatalog {
         let node =
             replicas.iter().map(|replica| self.nodes.node_of(replica.raft_id)).find(|node| self.nodes.is_up(*node));
         Ok((config, node.ok_or(error::CLUSTER_NO_PEERS)?))
+    }
+
+    /// Checks that the other replicas of a stream that is staged here would not stop their nodes' publishes.
+    pub(crate) fn check_followers(&self, staged: &StagedStream, footprint: Footprint) -> Result<(), ApiError> {
+        let StagedStream { size, config, .. } = staged;
+        // A target of dead letters may use the nodes' reserve.
+        if lists_existing_source(&self.meta, &Account::new(&size.account), config) {
+            return Ok(());
+        }
+        let tags = required_tags(&self.meta, &self.nodes, config)?;
+        let followers = usize::try_from(config.num_replicas).unwrap_or(1).saturating_sub(1);
+        let Some((node, reading)) = self.placer.short_follower(followers, &tags, footprint) else { return Ok(()) };
+        self.budget.count_rejection(Growth::Stream);
+        let description = format!(
+            "insufficient memory resources available: each replica needs {} MiB, which would stop all publishes on \
+             node {node} ({} of {} MiB in use); raise its memory limit or free memory",
+            (footprint.used + footprint.headroom).div_ceil(1 << 20),
+            reading.used >> 20,
+            reading.limit >> 20
+        );
+        Err(ApiError { description: description.into(), ..NO_MEMORY_FOR_STREAM })
     }
 
     /// Creates the stream. Idempotent.

@@ -6,6 +6,7 @@ use futures::future::BoxFuture;
 use headwater_core::catalog::{Catalog, CatalogCommand, CatalogResponse, Replica, StreamEntry};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::StreamId;
+use headwater_core::stream::Footprint;
 use headwater_replica::ports::{CatalogAccess, PortError};
 
 use crate::meta::Meta;
@@ -47,7 +48,11 @@ impl CatalogAccess for CatalogPort {
     }
 
     fn next_replicas(&self, entry: &StreamEntry) -> Result<Option<Vec<Replica>>, PortError> {
-        self.placer.next_replicas(entry).map_err(|error| error.description.into())
+        self.next_replicas_for(entry, Footprint::default())
+    }
+
+    fn next_replicas_for(&self, entry: &StreamEntry, footprint: Footprint) -> Result<Option<Vec<Replica>>, PortError> {
+        self.placer.next_replicas(entry, footprint).map_err(|error| error.description.into())
     }
 
     fn format_level(&self) -> FormatLevel {

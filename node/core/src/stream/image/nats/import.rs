@@ -12,11 +12,11 @@ use crate::durability::Durability;
 use crate::frame::{Compressor, Frame, FrameBuilder, FrameKind, Record, RecordFlags};
 use crate::ids::{Generation, LogIndex, LogPosition, Ordinal, StreamId, StreamSeq, Term, Timestamp};
 use crate::stream::headers::{self, FeatureHeaders};
-use crate::stream::image::DELETED_MAX;
 use crate::stream::image::restore::{DELETED_PER_BYTE, TIME_MAX};
+use crate::stream::image::{DELETED_MAX, id_copy_bytes};
 use crate::stream::origin::SourceNames;
 use crate::stream::schedule::{Replay, Schedules, can_fire};
-use crate::stream::{Cursor, FRAME_BYTES_TARGET, FRAME_COUNT_MAX, Settings, StreamState, stored_len};
+use crate::stream::{Cursor, FRAME_BYTES_TARGET, FRAME_COUNT_MAX, Footprint, Settings, StreamState, stored_len};
 
 const STATE: &str = "the archive's state";
 const SECOND_NS: u64 = 1_000_000_000;
@@ -182,6 +182,12 @@ impl NatsImport {
         Ok(closed)
     }
 
+    /// What the duplicate window will need. The finished state leaves out its ids, which the opened stream reads again.
+    #[doc(hidden)]
+    pub fn id_footprint(&self) -> Footprint {
+        Footprint { used: self.state.dedup.estimated_bytes() as u64, headroom: id_copy_bytes(&self.state.dedup) }
+    }
+
     /// Ends the restore.
     pub fn finish(
         mut self,
@@ -277,7 +283,7 @@ impl NatsImport {
         }
         let last = frame.record(frame.header().count - 1);
         self.state.last_msg_id = headers::msg_id(last.headers()).map(Into::into);
-        self.state.dedup.expire(last.ts, self.state.settings.duplicate_window_ns);
+        self.state.dedup.expire(last.ts.max(self.now), self.state.settings.duplicate_window_ns);
         Some(frame)
     }
 

@@ -2,7 +2,7 @@
 
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{StreamId, Timestamp};
-use headwater_core::stream::{NatsImport, NatsImported, StreamState};
+use headwater_core::stream::{Footprint, NatsImport, NatsImported, StreamState};
 use headwater_nats_archive::{self as archive, Consumer, Entry, Reader};
 use headwater_protocol::api::backup::{bad_archive, rejected};
 use headwater_protocol::api::consumer_config::AckPolicy;
@@ -42,6 +42,10 @@ impl NatsStaging {
 
     pub(super) fn bytes(&self) -> u64 {
         self.import.as_ref().map_or(0, NatsImport::bytes)
+    }
+
+    pub(super) fn id_footprint(&self) -> Footprint {
+        self.import.as_ref().map(NatsImport::id_footprint).unwrap_or_default()
     }
 
     pub(super) fn write(
