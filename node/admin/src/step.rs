@@ -96,6 +96,12 @@ pub enum Step {
 }
 
 impl Step {
+    /// Whether it belongs to a durability change, which a pause on the nodes holds.
+    #[doc(hidden)]
+    pub fn changes_durability(&self) -> bool {
+        matches!(self, Self::ProposeDurability { .. } | Self::GrantDurability { .. } | Self::TransferLeadership { .. })
+    }
+
     /// Name of the step, for status, events and metrics.
     pub fn kind(&self) -> &'static str {
         match self {

@@ -1,5 +1,7 @@
 //! Steps that remove messages: what to ask the nodes before one is taken, and what follows from their count (ADR 86).
 
+use std::collections::BTreeSet;
+
 use headwater_crds::CONFIRM_REMOVAL_ANNOTATION;
 use headwater_crds::jetstream::FieldChange;
 use serde_json::{Map, Value};
@@ -187,6 +189,20 @@ pub fn describe(Removal { messages, removed, accuracy }: Removal) -> String {
         Accuracy::Estimate => format!("removes about {removed} of {messages} {noun}"),
         Accuracy::UpperBound => format!("removes up to {removed} of {messages} {noun}"),
     }
+}
+
+/// The local streams that a stream with this configuration copies, and no longer does after the step.
+pub fn dropped_origins<'a>(config: &'a Value, step: &Step) -> BTreeSet<&'a str> {
+    fn origins(config: &Value) -> impl Iterator<Item = &str> {
+        let all = config["sources"].as_array().into_iter().flatten().chain([&config["mirror"]]);
+        all.filter(|origin| origin["external"].is_null()).filter_map(|origin| origin["name"].as_str())
+    }
+    let kept: BTreeSet<&str> = match step {
+        Step::UpdateStream { config, .. } | Step::Adopt { config, .. } => origins(config).collect(),
+        Step::DeleteStream { .. } => BTreeSet::new(),
+        _ => return BTreeSet::new(),
+    };
+    origins(config).filter(|origin| !kept.contains(origin)).collect()
 }
 
 fn tightens_stream(FieldChange { field, from, to }: &FieldChange) -> bool {

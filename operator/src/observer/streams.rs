@@ -1,14 +1,18 @@
 //! Reads and changes streams through the admin API.
 
+use std::collections::BTreeMap;
+
 use tracing::debug;
 
 use headwater_admin_client::{ClientError, FailureClass};
 use headwater_crds::conditions::Warning;
 use headwater_crds::{Condition, StreamCluster};
+use headwater_plan::preview::cluster::{Stop, emptied_by, with_messages};
 use headwater_plan::wire::streams::StreamList;
-use headwater_plan::{Request, StreamView, floor, status};
+use headwater_plan::wire::{DetailedReport, FullReport};
+use headwater_plan::{NodeAnswer, Request, StreamView, floor, status};
 
-use super::{Observation, Observer, answering, node_name, note_refusal};
+use super::{Details, Observation, Observer, answering, node_name, note_refusal};
 use crate::clock::now;
 use crate::telemetry::metrics::NodeCall;
 
@@ -55,6 +59,26 @@ impl Observer {
             }
         }
         result
+    }
+
+    /// The in-memory streams that lose messages when `pod` restarts, or else when all pods stop.
+    pub(crate) async fn emptied(&self, observation: &Observation, pod: Option<&str>) -> BTreeMap<String, Option<u64>> {
+        let nodes = observation.answers.iter().zip(&observation.details);
+        let stopped = nodes.filter(|(answer, _)| pod.is_none() || answer.pod.as_deref() == pod);
+        let full = |(answer, details): (&NodeAnswer, &Details)| {
+            let report = answer.report.clone().ok()?;
+            let detailed = DetailedReport { report, details: details.replicas.clone(), resources: None };
+            Some(FullReport { detailed, replays: details.replays.clone(), paused_streams: None })
+        };
+        let reports: Vec<FullReport> = stopped.filter_map(full).collect();
+        let stop = if pod.is_some() { Stop::OneAtATime } else { Stop::Together };
+        let emptied = |streams| with_messages(reports.iter().flat_map(|node| emptied_by(stop, node, streams)));
+        let candidates = emptied(None);
+        if stop == Stop::Together || candidates.is_empty() {
+            return candidates;
+        }
+        let streams = self.stream_list(observation, None).await.ok().and_then(|list| list.streams);
+        emptied(streams.as_deref())
     }
 
     /// The cluster's condition for streams below its floor. It stays as it is while the nodes cannot say.

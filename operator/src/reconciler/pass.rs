@@ -101,9 +101,10 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         let mut target = match self.object.validate() {
             Ok(target) => target,
             Err(problems) => {
+                let is_settled = Box::pin(self.pause_owned_stream(cluster.as_ref())).await;
                 let shared = status::invalid(self.generation(), &problems, self.shared().as_deref(), now());
                 self.publish_unplanned(shared).await?;
-                return Ok(Next::new(Outcome::Stalled, self.context.resync));
+                return Ok(Next::new(Outcome::Stalled, if is_settled { self.context.resync } else { ACTIVE_POLL }));
             }
         };
         let Some(cluster) = cluster else {

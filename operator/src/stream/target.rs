@@ -42,10 +42,7 @@ impl Target for Desired {
     }
 
     fn follow_pause(&mut self, observation: &Observation, planned: &Plan) -> bool {
-        let changes_durability = matches!(
-            planned.step,
-            Some(Step::ProposeDurability { .. } | Step::GrantDurability { .. } | Step::TransferLeadership { .. })
-        );
+        let changes_durability = planned.step.as_ref().is_some_and(Step::changes_durability);
         let must_wait = changes_durability && pauses::is_held_by_another(observation, self);
         self.paused |= must_wait;
         must_wait

@@ -162,6 +162,13 @@ def a_removal_waits_for_its_confirmation(world: World) -> None:
         wait_until(TIMEOUT, "only one is applied", lambda: outcomes() == ["InSync", "RemovalNotConfirmed"])
         expect(messages(world, "guarded") == 7, "both were applied")
 
+        copy = stream("copy", sources=[{"name": "guarded"}], retention="limits")
+        space.apply([copy])
+        reaches(space, copy, "Ready", "True")
+        for planned in (space.plan([copy], "--delete"), space.plan([stream("copy", sources=[])])):
+            uncounted = [each["stream"] for each in planned["copy"]["removals"] if each["removed"] is None]
+            expect(uncounted == ["guarded"], planned)
+
         planned = space.plan([edit], "--delete")
         expect([item["removals"][0]["removed"] for item in planned.values()] == [7], planned)
         expect(not get(STREAMS, "guarded", space.name)["metadata"].get("deletionTimestamp"), "plan has deleted it")

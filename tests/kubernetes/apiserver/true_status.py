@@ -46,9 +46,10 @@ def ask_for_no_wait(world: World, name: str) -> None:
 def a_pause_holds_without_the_operator_and_ends_with_its_object(world: World) -> None:
     """the nodes leave a paused stream alone, and continue once its annotation or its object is gone"""
     held = ["p-deleted", "p-resumed"]
-    objects = [manifest("Stream", name, replicas=3, updatePolicy="CreateOnly") for name in (*held, "p-free")]
+    names = (*held, "p-free", "p-typo")
+    objects = [manifest("Stream", name, replicas=3, updatePolicy="CreateOnly") for name in names]
     apply_all(*objects, manifest("Stream", "p-observer", name="p-resumed", updatePolicy="ObserveOnly"))
-    for name in (*held, "p-free"):
+    for name in names:
         converged("Stream", name)
     apply_all(manifest("Stream", "p-rival", name="p-resumed"))
     reaches("Stream", "p-rival", "Stalled", "True", "AdoptionRefused")
@@ -56,6 +57,11 @@ def a_pause_holds_without_the_operator_and_ends_with_its_object(world: World) ->
     for name in held:
         reaches("Stream", name, "Reconciling", "False", "Paused", "remove the annotation")
     expect(paused_streams(world) == held, "the status says so before the nodes know")
+    typo = {"metadata": {"annotations": {"headwater.dev/paused": "true"}}, "spec": {"subjects": ["a.>.b"]}}
+    kubectl("patch", STREAMS, "p-typo", "--type=merge", "-p", json.dumps(typo))
+    reaches("Stream", "p-typo", "Stalled", "True", "InvalidSpec")
+    expect(paused_streams(world) == [*held, "p-typo"], "an invalid spec keeps the pause from the nodes")
+    kubectl("delete", STREAMS, "p-typo")
 
     assert world.operator
     world.operator.stop()
@@ -72,11 +78,14 @@ def a_pause_holds_without_the_operator_and_ends_with_its_object(world: World) ->
     wait_until(TIMEOUT, "the deleted object's pause ends", lambda: paused_streams(world) == ["p-resumed"])
     expect(sync_modes(world, "p-resumed") == ["always"] * 3, "another object has changed a paused stream")
     expect(condition(get(STREAMS, "p-rival"), "Stalled")[0] == "True", "the owner's pause has hidden a conflict")
+    observer = manifest("Stream", "p-observer", name="p-resumed", updatePolicy="ObserveOnly")
+    planned = kubectl("headwater", "plan", "-f", "-", stdin=json.dumps(observer))[0]
+    expect("paused" in planned and "switch" not in planned, planned)
     kubectl("annotate", STREAMS, "p-resumed", "headwater.dev/paused-")
     wait_until(TIMEOUT, "the change finishes", lambda: sync_modes(world, "p-resumed") == ["noWait"] * 3)
     wait_until(TIMEOUT, "the pause ends", lambda: not paused_streams(world))
     kubectl("delete", STREAMS, "p-rival", "p-resumed", "p-free", "p-observer")
-    for name in (*held, "p-free"):
+    for name in names:
         js(world, f"STREAM.DELETE.{name}")
 
 

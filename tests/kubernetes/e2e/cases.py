@@ -524,6 +524,14 @@ def safeguards_hold_on_real_nodes(_world):
 
 @long_only
 @case
+def a_roll_reports_the_streams_that_it_empties(_world):
+    """a roll restarts the pods and empties the in-memory stream that plan names, with a Warning and DataLost for that one alone"""
+    with trial("volatile"):
+        safeguards.a_roll_empties_what_was_planned("volatile")
+
+
+@long_only
+@case
 def a_wal_volume_is_added_pod_by_pod(_world):
     """a volume that the last pod cannot get is rolled back; then all WALs move, although a pod is deleted meanwhile"""
     with trial("second"):

@@ -71,6 +71,7 @@ def stops_and_starts(world: Any, *, edits: bool) -> None:
     _edit(CLUSTERS, "headwater", SPACE, stopped=True)
     try:
         _reaches(CLUSTERS, "headwater", SPACE, "Ready", "False", "Stopped")
+        told("headwater", "MessagesRemoved", "Warning", ["the stop removes", "CACHE (1)"], namespace=SPACE)
         expect(not world.pods(), "the status says Stopped beside a pod")
         _reaches(STREAMS, "orders", SPACE, "Ready", "Unknown", "spec.stopped is true")
         if edits:
@@ -165,3 +166,35 @@ def _pause_outlasts_the_operator(space: str) -> None:
         kubectl("scale", *deployment, f"--replicas={operators}")
     kubectl("delete", STREAMS, "held", "-n", space)
     wait_until(PLANNER_SECONDS, "the deleted object's pause ends", lambda: modes("held") == {"interval"})
+
+
+def a_roll_empties_what_was_planned(space: str) -> None:
+    """On a cluster of its own."""
+
+    def uids() -> set[str]:
+        return {pod["metadata"]["uid"] for pod in get("pod", "", space)["items"]}
+
+    def messages(stream: str) -> int:
+        return int(_request(space, f"$JS.API.STREAM.INFO.{stream}")["state"]["messages"])
+
+    node = {"name": "headwater", "env": [{"name": "HEADWATER_MEMORY_STREAMS", "value": "memory"}]}
+    spec = {"imagePullPolicy": "Never", "podTemplate": {"spec": {"containers": [node]}}}
+    create(space, "StreamCluster", "headwater", spec | {"rollout": {"canaryDuration": "1s"}})
+    _reaches(CLUSTERS, "headwater", space, "Ready", "True", "Available")
+    for name, replicas in (("single", 1), ("triple", 3)):
+        create(space, "Stream", name, {"replicas": replicas, "subjects": [name], "storage": "memory"})
+        _reaches(STREAMS, name, space, "Ready", "True")
+        for _ in range(5):
+            _request(space, name)
+
+    before, edit = uids(), {"example.com/edited": "once"}
+    planned = _plan(CLUSTERS, "headwater", space, podAnnotations=edit)
+    expect("restart each pod" in planned and "of single (now 5)" in planned and "of triple" not in planned, planned)
+    _edit(CLUSTERS, "headwater", space, podAnnotations=edit)
+    wait_until(240, "every pod has restarted", lambda: not uids() & before)
+    _reaches(CLUSTERS, "headwater", space, "RolloutComplete", "True")
+    events = get("event", "", space, fieldSelector="reason=MessagesRemoved")["items"]
+    expect([event["message"].split(": ")[-1] for event in events] == ["single (5)"], f"{events}")
+    _reaches(STREAMS, "single", space, "DataLost", "True", "StreamEmptied")
+    expect(condition(get(STREAMS, "triple", space), "DataLost")[0] is None, "a stream that lost nothing has DataLost")
+    expect([messages("single"), messages("triple")] == [0, 5], "the plan was wrong")

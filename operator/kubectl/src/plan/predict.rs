@@ -90,6 +90,15 @@ fn stream_forecast(
     preview::stream::forecast(desired, observed, cluster.at)
 }
 
+/// Whether the stream's owner is another object, and has paused it on the nodes.
+async fn is_paused_by_another(desired: &Desired, cluster: &Cluster) -> bool {
+    let Ok(nodes) = &cluster.nodes else { return false };
+    let Some(answer) = nodes.answers.iter().find(|answer| answer.report.is_ok()) else { return false };
+    let report = nodes.connection.client.full_recovery(&answer.url).await.ok();
+    let mut paused = report.into_iter().flat_map(|report| report.paused_streams).flatten();
+    paused.any(|it| (&it.account, &it.name) == (&desired.account, &desired.name) && !it.owner.same(&desired.owner))
+}
+
 async fn deleted_cluster(cluster: &Cluster, entry: &mut Entry) -> Forecast {
     let forecast = cluster.stored.as_ref().map(preview::cluster::deletion).unwrap_or_default();
     if !forecast.steps.is_empty() {
@@ -245,8 +254,12 @@ impl<'a> Predictor<'a> {
         let first = self.declared.get(&(key.clone(), account.clone(), name.clone())).filter(|_| cluster.is_known);
         let first = first.filter(|first| !first.owner.same(&desired.owner));
         let step = headwater_plan::plan(&desired, &observed, cluster.at).step;
-        let question = step.and_then(|step| Question::of_stream(&desired, &step));
+        let question = step.as_ref().and_then(|step| Question::of_stream(&desired, step));
         Box::pin(removals::of_step(question, &mut desired, cluster, entry)).await;
+        if let Some(step) = &step {
+            Box::pin(removals::of_origins(step, &desired, &observed.stream, cluster, entry)).await;
+            desired.paused |= step.changes_durability() && is_paused_by_another(&desired, cluster).await;
+        }
         Ok(stream_forecast(&desired, first, observed, cluster))
     }
 

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use headwater_plan::preview::cluster::{Stop, emptied_by};
-use headwater_plan::removal::{Answer, Question, Verdict};
+use headwater_plan::preview::cluster::{Stop, emptied_by, with_messages};
+use headwater_plan::removal::{Answer, Question, Verdict, dropped_origins};
 use headwater_plan::wire::removal::Removal;
-use headwater_plan::{Desired, qualified_name};
+use headwater_plan::{Desired, Step, StreamView, qualified_name};
 
 use super::clusters::{Cluster, Nodes};
 use super::report::Entry;
@@ -49,6 +49,26 @@ pub(super) async fn of_step(question: Option<Question>, desired: &mut Desired, c
     entry.question = Some(question);
 }
 
+/// Notes the origins that lose messages when the step ends a stream's copying. The nodes cannot count those.
+pub(super) async fn of_origins(
+    step: &Step,
+    desired: &Desired,
+    stream: &StreamView,
+    cluster: &Cluster,
+    entry: &mut Entry,
+) {
+    let (Ok(nodes), StreamView::Present(server)) = (&cluster.nodes, stream) else { return };
+    for origin in dropped_origins(&server.config, step) {
+        if let StreamView::Present(found) = nodes.connection.entry(&nodes.answers, &desired.account, origin).await
+            && found.config["retention"] == "interest"
+        {
+            let stream = qualified_name(&desired.account, origin);
+            let text = format!("may remove messages from {stream}, which has interest retention: those not yet copied");
+            entry.removals.push(Removed { stream, count: None, text });
+        }
+    }
+}
+
 /// Adds what the steps of several objects remove from one stream, if that is more than they do one by one. `entries`
 /// are those of one cluster.
 pub(super) async fn of_steps_together(entries: Vec<&mut Entry>, cluster: &Cluster) {
@@ -82,7 +102,7 @@ async fn ask(question: &Question, cluster: &Cluster) -> Answer {
 /// Adds the in-memory streams that stopping the nodes empties, and a note for each node that does not say.
 pub(super) async fn of_stop(stop: Stop, nodes: &Nodes, entry: &mut Entry) {
     let (client, mut streams) = (&nodes.connection.client, None);
-    let mut emptied: BTreeMap<String, Option<u64>> = BTreeMap::new();
+    let mut emptied = Vec::new();
     for answer in &nodes.answers {
         let report = match &answer.report {
             Ok(_) => client.full_recovery(&answer.url).await.map_err(|why| why.to_string()),
@@ -92,17 +112,12 @@ pub(super) async fn of_stop(stop: Stop, nodes: &Nodes, entry: &mut Entry) {
             streams = client.streams(&answer.url, None).await.ok().and_then(|list| list.streams);
         }
         match report {
-            Ok(report) => emptied_by(stop, &report, streams.as_deref()).into_iter().for_each(|(name, messages)| {
-                let most = emptied.entry(name).or_default();
-                *most = messages.max(*most);
-            }),
+            Ok(report) => emptied.extend(emptied_by(stop, &report, streams.as_deref())),
             Err(why) => entry.notes.push(format!("the in-memory streams of {} are unknown: {why}", answer.name)),
         }
     }
-    entry.removals.extend(emptied.into_iter().filter(|(_, messages)| *messages != Some(0)).map(
-        |(stream, messages)| {
-            let text = stop.describe(&stream, messages);
-            Removed { stream, count: messages.map(Removal::everything), text }
-        },
-    ));
+    entry.removals.extend(with_messages(emptied).into_iter().map(|(stream, messages)| {
+        let text = stop.describe(&stream, messages);
+        Removed { stream, count: messages.map(Removal::everything), text }
+    }));
 }

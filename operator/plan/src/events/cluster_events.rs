@@ -1,5 +1,7 @@
 //! Derives a StreamCluster's events from steps and status changes, without IO.
 
+use std::collections::BTreeMap;
+
 use headwater_crds::conditions::find;
 use headwater_crds::{ClusterOperation, ClusterOperationType, ConditionStatus, ConditionType, StreamClusterStatus};
 
@@ -28,6 +30,19 @@ impl ClusterEvent {
     pub fn of(pod: &str, reason: Reason, note: String) -> Self {
         Self { reason, pod: Some(pod.to_owned()), note }
     }
+}
+
+/// The Warning for in-memory streams that the restart of `pod`, or else the stop of all pods, has emptied. Each has its
+/// last known number of messages.
+pub fn of_emptied(pod: Option<&str>, streams: &BTreeMap<String, Option<u64>>) -> Option<ClusterEvent> {
+    let line = |(name, messages): (&String, &Option<u64>)| match messages {
+        Some(messages) => format!("{name} ({messages})"),
+        None => name.clone(),
+    };
+    let list = streams.iter().map(line).reduce(|all, next| format!("{all}, {next}"))?;
+    let cause = pod.map_or_else(|| "the stop".to_owned(), |pod| format!("the restart of {pod}"));
+    let note = format!("{cause} removes all messages of these in-memory streams: {list}");
+    Some(ClusterEvent { reason: Reason::MessagesRemoved, pod: pod.map(str::to_owned), note })
 }
 
 /// The event of a step that was taken in a cluster of that many nodes.

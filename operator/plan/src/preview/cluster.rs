@@ -1,6 +1,6 @@
 //! The forecast for a StreamCluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use headwater_crds::cluster::VolumeRetention;
 use headwater_crds::{RolloutStrategy, StreamCluster, StreamClusterSpec};
@@ -140,6 +140,17 @@ impl Stop {
             Self::Together => format!("the stop removes all messages of {stream}{count}, which lives in memory"),
         }
     }
+}
+
+/// Of the streams that [`emptied_by`] lists for several nodes, those that may have messages, each once.
+pub fn with_messages(emptied: impl IntoIterator<Item = (String, Option<u64>)>) -> BTreeMap<String, Option<u64>> {
+    let mut streams: BTreeMap<String, Option<u64>> = BTreeMap::new();
+    for (name, messages) in emptied {
+        let most = streams.entry(name).or_default();
+        *most = messages.max(*most);
+    }
+    streams.retain(|_, messages| *messages != Some(0));
+    streams
 }
 
 /// This node's in-memory streams that the stop empties, each with its messages if the node knows their number.

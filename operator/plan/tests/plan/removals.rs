@@ -4,7 +4,7 @@ use headwater_crds::conditions::find;
 use headwater_crds::{CONFIRM_REMOVAL_ANNOTATION, ConditionType, DeletionPolicy, StreamCluster};
 use headwater_plan::consumer::wire::ConsumerReport;
 use headwater_plan::consumer::{self, DesiredConsumer, ObservedConsumer};
-use headwater_plan::removal::{Answer, Question, Verdict};
+use headwater_plan::removal::{Answer, Question, Verdict, dropped_origins};
 use headwater_plan::wire::removal::{Accuracy, Removal};
 use headwater_plan::{Desired, Now, lint, plan, status};
 use headwater_protocol::api::consumer_rules::validate_consumer_config;
@@ -141,4 +141,13 @@ fn a_withheld_edit_stalls_its_object_after_an_earlier_change_is_complete() {
             (holds, "RemovalNotConfirmed", "confirm it")
         );
     }
+}
+
+#[test]
+fn a_step_drops_the_local_origins_that_it_does_not_keep() {
+    let external = json!({"name": "FAR", "external": {"api": "$JS.hub.API"}});
+    let config = json!({"mirror": {"name": "M"}, "sources": [{"name": "A"}, {"name": "B"}, external]});
+    let world = World::with(&desired_state("replicas: 3, sources: [{name: A}, {name: B}]"), 3);
+    let step = |to: &str| plan(&desired_state(to), &world.observe(), world.now()).step.unwrap();
+    assert_eq!(dropped_origins(&config, &step("replicas: 3, sources: [{name: B}]")), ["A", "M"].into());
 }

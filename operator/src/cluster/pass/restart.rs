@@ -62,6 +62,9 @@ impl Pass<'_> {
                 if let Some(events) = cluster_events::of_step(decision, view.replicas) {
                     self.publish_event(events).await;
                 }
+                if let RollStep::Evict { pod, .. } | RollStep::DeleteBroken { pod, .. } = step {
+                    Box::pin(self.report_emptied(observation, Some(pod))).await;
+                }
                 return Ok(progressing);
             }
             EvictionOutcome::Changed => return Ok(progressing),
@@ -73,6 +76,13 @@ impl Pass<'_> {
         self.context.metrics.step(Kind::StreamCluster, step.kind(), false);
         self.context.note(&self.uid, |note| note.step_refused = Some(why));
         Ok(Next::new(Outcome::Blocked, pause))
+    }
+
+    /// Warns of the in-memory streams that the restart of `pod`, or else the stop of all pods, empties.
+    pub(super) async fn report_emptied(&self, before: &Observation, pod: Option<&str>) {
+        if let Some(event) = cluster_events::of_emptied(pod, &self.context.observer.emptied(before, pod).await) {
+            self.publish_event(event).await;
+        }
     }
 
     /// Asks a node to transfer all its leaderships. The next poll shows whether it has.

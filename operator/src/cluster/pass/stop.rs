@@ -21,11 +21,13 @@ impl Pass<'_> {
         // A start must apply the StatefulSet, although its manifest is the same as before.
         self.context.note(&self.uid, |note| note.applied = None);
         if let Some(patch) = set.and_then(stop::stopping_patch) {
+            let before = self.context.observer.poll_now(self.cluster).await;
             if !self.context.tenure.holds() {
                 return Ok(Next::new(Outcome::Blocked, ACTIVE_POLL));
             }
             self.patch_set(&patch).await?;
             info!(cluster = %self.name, "stopping all pods");
+            Box::pin(self.report_emptied(&before, None)).await;
         }
         let pods = self.list_pods().await?;
         let computed = stop::status(self.cluster, &pods, now());
