@@ -43,6 +43,61 @@ impl FormatLevel {
     }
 }
 
+/// The features of levels 4 and 5. Code asks for a feature by its name, and never for a number.
+#[doc(hidden)]
+impl FormatLevel {
+    /// Frames name the retention and consumer rules that they follow, and consumers may have a backfill.
+    pub const ENTRY_RULES: Self = Self::FOUR;
+    /// Order per key, dead letters and linearizable reads.
+    pub const WORKER_FEATURES: Self = Self::FOUR;
+    /// A stream's settings list the sources that it has dropped.
+    pub const REPLACED_SOURCES: Self = Self::FOUR;
+    /// A counter stream may have sources.
+    pub const COUNTER_SOURCES: Self = Self::FOUR;
+    /// A leader may set its stream's time back.
+    pub const TIME_REWINDS: Self = Self::FOUR;
+    /// Messages above 32 MiB, batches above 16 MiB, and frames that cross a link in pieces.
+    pub const LARGE_MESSAGES: Self = Self::FOUR;
+    /// A stream may limit how much it has to replay.
+    pub const REPLAY_LIMITS: Self = Self::FOUR;
+    /// A stream may live in memory.
+    pub const IN_MEMORY_STREAMS: Self = Self::FOUR;
+    /// The catalog remembers a group's first voters.
+    pub const FIRST_VOTERS: Self = Self::FOUR;
+    /// A leader confirms that it has removed a learner only once that is committed.
+    pub const COMMITTED_REMOVALS: Self = Self::FOUR;
+    /// Followers save a copy of their leader's loss reports.
+    pub const LOSS_COPIES: Self = Self::FOUR;
+    /// No node runs a release that leaves an outdated sync mode in a replica's member file.
+    pub const CURRENT_MEMBER_FILES: Self = Self::FOUR;
+    /// A snapshot transfer lists its files in pages.
+    pub const PAGED_SNAPSHOTS: Self = Self::FOUR;
+    /// A planned leadership transfer carries the waiting pulls.
+    pub const CARRIED_PULLS: Self = Self::FOUR;
+    /// Nodes probe each other on connections of their own.
+    pub const LIVENESS_PROBES: Self = Self::FOUR;
+    /// The WAL and a store may begin a file before the one before it is fsynced.
+    pub const UNSYNCED_ROLLS: Self = Self::FOUR;
+    /// The WAL may refer to entries in a stream's blocks.
+    pub const SIDELOADING: Self = Self::FOUR;
+    /// `STREAM.SNAPSHOT` sends nats-server's format.
+    pub const NATS_ARCHIVES: Self = Self::FOUR;
+    /// A dead letter may refer to a removed message on disk, instead of copying it.
+    pub const RETAINED_LETTERS: Self = Self::FIVE;
+    /// Frames that remove messages name their rules, and consumers record superseded messages.
+    pub const SUPERSEDED_MESSAGES: Self = Self::FIVE;
+    /// Followers verify their blocks before their group shrinks.
+    pub const VERIFIED_FOLLOWERS: Self = Self::FIVE;
+    /// The catalog rejects an outdated placement, and a replica on a node that has left.
+    pub const CHECKED_PLACEMENTS: Self = Self::FIVE;
+    /// The catalog records which in-memory streams have started empty.
+    pub const EMPTY_STARTS: Self = Self::FIVE;
+    /// Appends have tags, and nodes settle the requests that a failover has left in doubt.
+    pub const REQUESTS_IN_DOUBT: Self = Self::FIVE;
+    /// A link may pass through a third node.
+    pub const RELAYED_LINKS: Self = Self::FIVE;
+}
+
 impl Default for FormatLevel {
     fn default() -> Self {
         Self::ONE

@@ -19,5 +19,5 @@ pub const fn excess(bytes: usize) -> usize {
 
 /// Whether a message of this size needs a higher format level than `level`.
 pub fn exceeds_level(bytes: usize, level: FormatLevel) -> bool {
-    bytes > OLDER_PAYLOAD_BYTES_MAX && level < FormatLevel::FOUR
+    bytes > OLDER_PAYLOAD_BYTES_MAX && level < FormatLevel::LARGE_MESSAGES
 }

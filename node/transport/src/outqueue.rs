@@ -171,7 +171,7 @@ impl OutQueue {
 
     /// Sets the format level that the peer's hello announces.
     pub(super) fn for_peer_at(self, level: FormatLevel) -> OutQueue {
-        OutQueue { splits: level >= FormatLevel::FOUR, ..self }
+        OutQueue { splits: level >= FormatLevel::LARGE_MESSAGES, ..self }
     }
 
     /// The longest frame of this kind that the peer can handle. An older build would store any message that reaches it,

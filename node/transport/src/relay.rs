@@ -21,7 +21,9 @@ const BUFFER_BYTES: usize = 64 << 10;
 
 /// Whether a link can be one of the two hops. A relay never uses another relay.
 pub(super) fn is_hop(inner: &Inner, link: &Link) -> bool {
-    link.peer.format_level >= FormatLevel::FIVE && link.relay().is_none() && !inner.handler.is_silent(link.peer.node_id)
+    link.peer.format_level >= FormatLevel::RELAYED_LINKS
+        && link.relay().is_none()
+        && !inner.handler.is_silent(link.peer.node_id)
 }
 
 /// Opens a connection to the node called `target`, through `relay`.

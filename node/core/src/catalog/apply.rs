@@ -225,7 +225,7 @@ impl Catalog {
         if let Some(other) = members.find(|node| !ready.contains(&node.incarnation)) {
             return Err(CatalogRefusal::NotReadyForLevel { node: other.name.clone(), level: to });
         }
-        if self.format_level < FormatLevel::FIVE && to >= FormatLevel::FIVE {
+        if self.format_level < FormatLevel::EMPTY_STARTS && to >= FormatLevel::EMPTY_STARTS {
             self.record_empty_starts();
         }
         self.format_level = self.format_level.max(to);
@@ -349,7 +349,9 @@ impl Catalog {
         let is_reverted = |now: &&Replica| {
             !replicas.contains(now) && replicas.iter().any(|listed| listed.raft_id == stream.incarnation_of(now))
         };
-        if let Some(now) = stream.replicas.iter().find(is_reverted).filter(|_| self.format_level >= FormatLevel::FIVE) {
+        if let Some(now) =
+            stream.replicas.iter().find(is_reverted).filter(|_| self.format_level >= FormatLevel::CHECKED_PLACEMENTS)
+        {
             return Err(CatalogRefusal::BadReplica { node: now.node.clone() });
         }
         if let Some(stream) = self.streams.get_mut(&id) {

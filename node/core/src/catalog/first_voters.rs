@@ -29,7 +29,7 @@ impl Catalog {
     pub(super) fn track_first_voters(&mut self, id: StreamId, before: Option<BTreeSet<RaftNodeId>>) {
         if !self.streams.get(&id).is_some_and(needs_first_voters) {
             self.first_voters.remove(&id);
-        } else if let Some(voters) = before.filter(|_| self.format_level >= FormatLevel::FOUR) {
+        } else if let Some(voters) = before.filter(|_| self.format_level >= FormatLevel::FIRST_VOTERS) {
             self.first_voters.insert(id, voters);
         }
     }

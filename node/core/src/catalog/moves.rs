@@ -96,7 +96,8 @@ impl Catalog {
     /// Whether a node may get a replica. Its placement may have been chosen before the node began to leave. Once the
     /// node is empty it may be stopped permanently at any moment, so from format level 5 on it stays empty.
     pub(super) fn takes_replicas(&self, node: &NodeEntry) -> bool {
-        node.state != NodeState::Removed && (self.format_level < FormatLevel::FIVE || !has_left(self, &node.name))
+        node.state != NodeState::Removed
+            && (self.format_level < FormatLevel::CHECKED_PLACEMENTS || !has_left(self, &node.name))
     }
 
     /// Whether a node may leave: enough matching nodes must remain for each stream that has to move.

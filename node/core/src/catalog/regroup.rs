@@ -37,7 +37,8 @@ impl Catalog {
     /// known, and a doubt counts as yes.
     #[doc(hidden)]
     pub fn has_started_empty(&self, stream: &StreamEntry) -> bool {
-        self.emptied.contains(&stream.id) || (self.format_level < FormatLevel::FIVE && may_have_started_empty(stream))
+        self.emptied.contains(&stream.id)
+            || (self.format_level < FormatLevel::EMPTY_STARTS && may_have_started_empty(stream))
     }
 
     /// Carries what is known of empty starts into format level 5, before the catalog rises to it.
@@ -97,7 +98,7 @@ impl Catalog {
             if source == founder {
                 // Its sequences begin again, so mirrors, sources and backups must see another stream.
                 stream.created = self.clock.max(Timestamp::new(stream.created.get() + 1));
-                self.emptied.extend((self.format_level >= FormatLevel::FIVE).then_some(id));
+                self.emptied.extend((self.format_level >= FormatLevel::EMPTY_STARTS).then_some(id));
             }
         }
         Ok(CatalogResponse::Regrouped { group })

@@ -308,10 +308,12 @@ impl Admission {
             FrameBuilder::new(kind, self.stream, self.term, self.next_ordinal, self.last_seq.next(), self.last_ts);
         builder.reserve(RECORD_HEADER_LEN + body.len() + 8);
         builder.push_body(body).map_err(|_| Rejection::TooLarge)?;
-        if kind == FrameKind::Consumers && self.format_level >= FormatLevel::FOUR {
+        if kind == FrameKind::Consumers && self.format_level >= FormatLevel::ENTRY_RULES {
             builder.mark_level_4_rules();
         }
-        if matches!(kind, FrameKind::DeleteMessage | FrameKind::Expire) && self.format_level >= FormatLevel::FIVE {
+        if matches!(kind, FrameKind::DeleteMessage | FrameKind::Expire)
+            && self.format_level >= FormatLevel::SUPERSEDED_MESSAGES
+        {
             builder.mark_level_5_rules();
         }
         let ordinal = self.take_ordinal();
@@ -382,7 +384,7 @@ impl Admission {
                 return Err(Rejection::DeleteDenied);
             }
             Command::Purge(purge) => purge.up_to_last = self.last_seq,
-            Command::Config(change) if self.format_level >= FormatLevel::FOUR => {
+            Command::Config(change) if self.format_level >= FormatLevel::REPLACED_SOURCES => {
                 change.settings.replaced_sources = state.sources_replaced_by(&change.settings);
             }
             Command::Expire(expire) => {
@@ -497,7 +499,7 @@ impl Admission {
         let copy = self.copy_to_republish(state, records, &stored);
         let (seq, ordinal) = self.append(&stored, msg_id, plan.flags, plan.net)?;
         if self.settings(state).retention == Retention::Interest
-            && self.format_level >= FormatLevel::FOUR
+            && self.format_level >= FormatLevel::ENTRY_RULES
             && let Some(open) = &mut self.open
         {
             open.builder.mark_level_4_rules();

@@ -65,7 +65,7 @@ impl Liveness {
             let mut former = std::mem::take(&mut probers);
             for peer in transport.peers() {
                 let key @ (node, _) = (peer.node(), peer.boot_epoch);
-                if peer.format_level >= FormatLevel::FOUR {
+                if peer.format_level >= FormatLevel::LIVENESS_PROBES {
                     let start = || self.start_prober(&transport, node, &header).drop_guard();
                     probers.insert(key, former.remove(&key).unwrap_or_else(start));
                 } else if let Some(rolled_back) = self.0.lock().probed.get_mut(&node) {

@@ -44,7 +44,7 @@ impl Header {
         files: &[FileEntry],
         level: FormatLevel,
     ) -> Self {
-        let is_paged = level >= FormatLevel::FOUR;
+        let is_paged = level >= FormatLevel::PAGED_SNAPSHOTS;
         let (files, file_count) = ((!is_paged).then(|| files.to_vec()), is_paged.then_some(files.len()));
         Self { group, target, vote, head: (head.at, head.members), files, file_count }
     }

@@ -30,7 +30,7 @@ pub(crate) fn correct(
     file: &mut ReplicaFile,
 ) -> Result<(), FileError> {
     let suggests_loss = env.host.doubts().since(file.judged, file.weakest).may_have_lost().is_some();
-    if !suggests_loss || env.catalog.format_level() >= FormatLevel::FOUR {
+    if !suggests_loss || env.catalog.format_level() >= FormatLevel::CURRENT_MEMBER_FILES {
         return Ok(());
     }
     let Some(mode) = logged_mode(env, spec, state).filter(|mode| *mode < file.weakest) else { return Ok(()) };

@@ -69,7 +69,7 @@ impl Replica {
     /// Rejects a purge or a delete that would make the replicas copy too many dead letters into memory.
     #[doc(hidden)]
     pub fn check_removal(&self, command: &Command) -> Result<(), ApiError> {
-        if self.0.env.catalog.format_level() < FormatLevel::FIVE
+        if self.0.env.catalog.format_level() < FormatLevel::RETAINED_LETTERS
             && !matches!(command, Command::DeleteMessage(delete) if delete.erase)
             && self.0.read(|machine| machine.would_copy_too_much(command))
         {

@@ -84,7 +84,7 @@ fn stored_for_peer(ack: &PendingAck) -> Option<Run> {
 impl Machine {
     /// Whether this replica's frames get tags when it leads.
     pub(super) fn tags_frames(&self) -> bool {
-        self.format_level >= FormatLevel::FIVE && self.log.has_peers()
+        self.format_level >= FormatLevel::REQUESTS_IN_DOUBT && self.log.has_peers()
     }
 
     /// Must precede the frame's proposal.

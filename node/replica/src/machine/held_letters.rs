@@ -117,7 +117,7 @@ impl Machine {
     /// The size of the letters that need a copy of their message before the next checkpoint.
     fn uncopied_bytes(&self) -> u64 {
         let held = self.state.consumers().letters();
-        if self.format_level < FormatLevel::FIVE { held.retained_letter_bytes() } else { 0 }
+        if self.format_level < FormatLevel::RETAINED_LETTERS { held.retained_letter_bytes() } else { 0 }
     }
 
     /// Whether more is uncopied than a leader of this release admits, plus a message that passes the limit.

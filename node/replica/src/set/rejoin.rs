@@ -95,7 +95,9 @@ impl Quarantine<'_> {
                 // The log may lack the entry that took this replica's vote away, and then the leader never loses its
                 // quorum. So the replica asks to be removed as a learner, which a leader refuses to a voter.
                 // Before level 4, a leader may agree without a commit.
-                Next::Wait { .. } if !votes_by_catalog && env.catalog.format_level() >= FormatLevel::FOUR => {
+                Next::Wait { .. }
+                    if !votes_by_catalog && env.catalog.format_level() >= FormatLevel::COMMITTED_REMOVALS =>
+                {
                     decide(own, why, false, &others)
                 }
                 next => next,

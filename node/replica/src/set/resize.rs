@@ -83,7 +83,7 @@ impl Replicas {
             Some(Change::HandOver) => {
                 // This node may have the only record of a loss, and be stopped permanently as soon as it is removed.
                 // Below level 4, a member may run a release that saves no copy.
-                if !Box::pin(replica.0.copy_losses()).await && env.catalog.format_level() >= FormatLevel::FOUR {
+                if !Box::pin(replica.0.copy_losses()).await && env.catalog.format_level() >= FormatLevel::LOSS_COPIES {
                     tracing::warn!(
                         stream = spec.name,
                         "the leader must leave, but no other replica has saved its loss report"

@@ -111,7 +111,7 @@ impl Replicas {
     pub(super) async fn poll_all_verified(&self, leader: &Replica, state: &GroupState) -> bool {
         let (env, is_verified) = (&self.env, self.poll_verified(leader, |driver| &driver.verification));
         // A joint membership must be able to end while a follower is down, and they were verified before it began.
-        if state.members.is_joint() || env.catalog.format_level() < FormatLevel::FIVE {
+        if state.members.is_joint() || env.catalog.format_level() < FormatLevel::VERIFIED_FOLLOWERS {
             return is_verified;
         }
         let Some(entry) = env.entry(leader.spec().stream) else { return false };

@@ -104,7 +104,7 @@ async fn run_node(
         pressure,
         &threads,
     );
-    if config.format_level >= FormatLevel::FOUR {
+    if config.format_level >= FormatLevel::LIVENESS_PROBES {
         machine.start_thread("liveness", node.probes).context("no thread for the probes between nodes")?;
     }
     for (index, task) in node.links.into_iter().enumerate() {

@@ -474,21 +474,27 @@ impl StreamCatalog {
     async fn require_format_level(&self, config: &StreamConfig) -> Result<(), ApiError> {
         if config.metadata.contains_key(replay_limit::KEY) {
             // An older node would ignore the limit, and drop it at the next update.
-            self.formats.require(FormatLevel::FOUR, replay_limit::KEY).await.map_err(error::stream_invalid_config)?;
+            self.formats
+                .require(FormatLevel::REPLAY_LIMITS, replay_limit::KEY)
+                .await
+                .map_err(error::stream_invalid_config)?;
         }
         if config.metadata.contains_key(in_memory::KEY) {
             // An older node would write the messages to its disk.
-            self.formats.require(FormatLevel::FOUR, in_memory::KEY).await.map_err(error::stream_invalid_config)?;
+            self.formats
+                .require(FormatLevel::IN_MEMORY_STREAMS, in_memory::KEY)
+                .await
+                .map_err(error::stream_invalid_config)?;
         }
         for key in [dead_letters::FROM_KEY, dead_letters::MAX_HELD_KEY, linearizable_reads::KEY] {
             if config.metadata.contains_key(key) {
-                self.formats.require(FormatLevel::FOUR, key).await.map_err(error::stream_invalid_config)?;
+                self.formats.require(FormatLevel::WORKER_FEATURES, key).await.map_err(error::stream_invalid_config)?;
             }
         }
         if config.allow_msg_counter && !config.sources.is_empty() {
             // An older leader would store each origin's total in place of the sum.
             let feature = "allow_msg_counter with sources";
-            self.formats.require(FormatLevel::FOUR, feature).await.map_err(error::stream_invalid_config)?;
+            self.formats.require(FormatLevel::COUNTER_SOURCES, feature).await.map_err(error::stream_invalid_config)?;
         }
         let Some(field) = config.level_3_field() else { return Ok(()) };
         self.formats.require(FormatLevel::STREAM_FEATURES, field).await.map_err(error::stream_invalid_config)

@@ -287,7 +287,7 @@ impl Leadership {
         let _parked = replica.park_consumers();
         let pause = self.quiesce(replica).await;
         let batches = replica.export_batches();
-        let mut pulls = self.formats.allows(FormatLevel::FOUR).then(|| replica.take_pulls());
+        let mut pulls = self.formats.allows(FormatLevel::CARRIED_PULLS).then(|| replica.take_pulls());
         self.move_to(raft, to).await?;
         let elected = || self.routes.announcement(stream).filter(|announcement| announcement.term > term);
         until(|| !replica.leads() && elected().is_some()).await;

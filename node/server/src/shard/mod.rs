@@ -162,11 +162,12 @@ impl LocalStreams {
 
     /// The tenure of `node`, which leads the stream and may be this one.
     pub(crate) fn tenure(&self, stream: StreamId, node: NodeId) -> Tenure {
-        Tenure { node, fence: self.has_level_five().then(|| self.routes.fence(stream, node)).flatten() }
+        Tenure { node, fence: self.settles_doubts().then(|| self.routes.fence(stream, node)).flatten() }
     }
 
-    pub(crate) fn has_level_five(&self) -> bool {
-        self.formats.allows(FormatLevel::FIVE)
+    /// Whether every node can settle the requests that a failover leaves in doubt.
+    pub(crate) fn settles_doubts(&self) -> bool {
+        self.formats.allows(FormatLevel::REQUESTS_IN_DOUBT)
     }
 
     /// As [`tenure`](Self::tenure), for the result of [`leader`](Self::leader).

@@ -169,7 +169,7 @@ impl StreamStore {
         // After a crash, an R1 stream holds all frames beyond its checkpoint in memory, and each roll adds a block.
         let replayable = resources.budget.limit() / 4 / self.options.block_bytes_max;
         let deferred_max = if is_replayed { replayable.clamp(1, DEFERRED_MAX as u64) as usize } else { DEFERRED_MAX };
-        if !resources.allows(FormatLevel::FOUR) || self.rolls.len() + new > deferred_max {
+        if !resources.allows(FormatLevel::UNSYNCED_ROLLS) || self.rolls.len() + new > deferred_max {
             return None;
         }
         let defer = |nth: usize| {

@@ -89,7 +89,7 @@ impl Wal {
     /// of `level`. The node's hard state must record it first.
     #[doc(hidden)]
     pub fn allow_formats(&self, level: FormatLevel) {
-        self.shared.state.lock().may_write_past_seal |= level >= FormatLevel::FOUR;
+        self.shared.state.lock().may_write_past_seal |= level >= FormatLevel::UNSYNCED_ROLLS;
         self.resources().allow_formats(level);
     }
 }

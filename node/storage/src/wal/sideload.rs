@@ -175,7 +175,7 @@ impl Wal {
     /// A permit for a store whose full blocks have this size, unless too many have one or sideloading is not allowed.
     pub(crate) fn sideloader(&self, block_bytes: u64) -> Option<Sideloader> {
         let State { links, resources, .. } = &mut *self.shared.state.lock();
-        let is_allowed = links.is_allowed && links.refusal.is_none() && resources.allows(FormatLevel::FOUR);
+        let is_allowed = links.is_allowed && links.refusal.is_none() && resources.allows(FormatLevel::SIDELOADING);
         (is_allowed && links.sideloaders < SIDELOADERS_MAX).then(|| {
             links.sideloaders += 1;
             links.spares.bytes = block_bytes;

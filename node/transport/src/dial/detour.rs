@@ -26,7 +26,7 @@ impl Dialer {
         let mut relays = inner.handler.relays_to(&self.target().name);
         relays.retain(|relay| inner.link(*relay).is_ok_and(|link| relay::is_hop(inner, &link)));
         let relay = *relays.get(attempt.checked_rem(relays.len())?)?;
-        let is_supported = inner.handler.local_hello().format_level >= FormatLevel::FIVE;
+        let is_supported = inner.handler.local_hello().format_level >= FormatLevel::RELAYED_LINKS;
         (is_supported && !self.is_refused.load(Ordering::Relaxed)).then_some(relay)
     }
 

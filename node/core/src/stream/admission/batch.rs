@@ -166,7 +166,7 @@ impl OpenBatches {
             return Err(PubRefusal::BatchTooLarge(BATCH_MESSAGES_MAX));
         }
         if !is_end_marker {
-            if level >= FormatLevel::FOUR {
+            if level >= FormatLevel::LARGE_MESSAGES {
                 buffered.excess = buffered.excess.max(excess(len));
             }
             if buffered.bytes.len() + len > BATCH_BYTES_MAX + buffered.excess {

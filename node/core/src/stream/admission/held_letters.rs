@@ -45,13 +45,13 @@ impl Admission {
 
     /// Below level 5, one rollup could make a replica copy the whole backlog.
     fn rollups_copy(&self, state: &StreamState) -> bool {
-        self.format_level < FormatLevel::FIVE && self.settings(state).allow_rollup
+        self.format_level < FormatLevel::RETAINED_LETTERS && self.settings(state).allow_rollup
     }
 
     /// Estimates the size of the letters that these operations make. It is 0 from level 5, where nothing needs it.
     #[doc(hidden)]
     pub fn estimate_letters(&self, state: &StreamState, records: &dyn Records, ops: &[ConsumerOp]) -> u64 {
-        if self.format_level >= FormatLevel::FIVE {
+        if self.format_level >= FormatLevel::RETAINED_LETTERS {
             return 0;
         }
         let has_target = |id| state.consumers().get(id).is_some_and(|it| it.config().dead_letter_stream.is_some());

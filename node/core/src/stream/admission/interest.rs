@@ -29,6 +29,6 @@ impl Admission {
 
     /// Whether `apply` will drop the next message before any limit sees it.
     pub(super) fn bypasses_limits(&self, state: &StreamState, subject: &[u8]) -> bool {
-        self.format_level >= FormatLevel::FOUR && self.is_unwanted(state, subject)
+        self.format_level >= FormatLevel::ENTRY_RULES && self.is_unwanted(state, subject)
     }
 }

@@ -30,7 +30,7 @@ impl Admission {
     }
 
     fn is_ahead(&self, now: Timestamp) -> bool {
-        self.last_ts.since_ns(now) > AHEAD_NS_MAX && self.format_level >= FormatLevel::FOUR
+        self.last_ts.since_ns(now) > AHEAD_NS_MAX && self.format_level >= FormatLevel::TIME_REWINDS
     }
 
     /// Live messages keep their timestamps, which must stay ordered, so this rewinds only if none of them is in the

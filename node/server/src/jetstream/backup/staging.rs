@@ -195,7 +195,7 @@ impl Staging {
         }
         self.memory.check_headroom(Cause::Consumers, consumers.headroom_on(&self.memory.budget), encoded)?;
         rules.check_consumers(consumers.len(), consumers.has_backfill() || consumers.letters().was_used())?;
-        if rules.limits.format_level < FormatLevel::FIVE {
+        if rules.limits.format_level < FormatLevel::RETAINED_LETTERS {
             if consumers.letters().has_retained() {
                 return Err(rejected("held dead letters whose messages were removed need format level 5"));
             }

@@ -87,7 +87,7 @@ impl ConsumerApi {
             self.formats.require(FormatLevel::STREAM_FEATURES, field).await.map_err(error::consumer_create)?;
         }
         if let Some(key) = consumer_settings::first_in_use(&config) {
-            self.formats.require(FormatLevel::FOUR, key).await.map_err(error::consumer_create)?;
+            self.formats.require(FormatLevel::WORKER_FEATURES, key).await.map_err(error::consumer_create)?;
         }
         if let Some(target) = consumer_settings::dead_letter_stream(&config)
             && author != Author::Migration

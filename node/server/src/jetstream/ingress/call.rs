@@ -122,7 +122,7 @@ impl Ingress {
     /// Whether a peer's request that this node cannot serve gets no answer. The peer repeats an unanswered get when its
     /// link to this node ends, and a rejection would reach its client instead.
     fn leaves_to_sender(&self, lane: Lane) -> bool {
-        lane == Lane::Read && self.shutdown.requested.is_cancelled() && self.streams.has_level_five()
+        lane == Lane::Read && self.shutdown.requested.is_cancelled() && self.streams.settles_doubts()
     }
 
     pub(super) fn get_directly(&self, account: &Account, replica: &Replica, msg: &Inbound<'_>) -> Attempt {

@@ -75,7 +75,7 @@ impl Ingress {
         let other_inbox = [inboxes_of(reply), b"_"].concat();
         let router = self.broker.router(conn.account());
         conn.awaits_acks_after_reconnect()
-            && self.streams.has_level_five()
+            && self.streams.settles_doubts()
             && !fast_ingest::is_fast(reply)
             && router.is_subscriber(conn, &other_inbox)
             && !router.has_remote_subscriber(reply, router.filter_of(conn, reply).as_deref())

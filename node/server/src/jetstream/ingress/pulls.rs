@@ -66,7 +66,7 @@ impl Ingress {
 
     /// An R1 stream has no next leader, but the link to its node can break.
     fn takes_tickets(&self, tenure: Tenure) -> bool {
-        tenure.fence.is_some() || (tenure.node != self.own_id && self.streams.has_level_five())
+        tenure.fence.is_some() || (tenure.node != self.own_id && self.streams.settles_doubts())
     }
 
     fn pass_pull(

@@ -91,7 +91,7 @@ impl Sender {
     async fn send_archive(&mut self, pinned: &PinnedStream) -> Result<(), ApiError> {
         self.session.await_client(INTEREST_TIMEOUT, self.until_interest_is(true)).await.ok_or(NO_INTEREST)?;
         // Below that level, a node may be rolled back to a build that could not restore it.
-        if self.session.api.backups.formats.allows(FormatLevel::FOUR) {
+        if self.session.api.backups.formats.allows(FormatLevel::NATS_ARCHIVES) {
             self.send_nats_format(&pinned.transfer.id).await?;
             if self.chunks_sent > 0 {
                 return Ok(());

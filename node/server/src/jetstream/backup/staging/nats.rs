@@ -144,7 +144,9 @@ fn add_consumer(import: &mut NatsImport, mut consumer: Consumer, rules: &Rules) 
             (consumer.pending, consumer.exhausted) = (Vec::new(), Vec::new());
         }
     }
-    if let Some(details) = consumer.details.as_mut().filter(|_| rules.limits.format_level < FormatLevel::FIVE) {
+    if let Some(details) =
+        consumer.details.as_mut().filter(|_| rules.limits.format_level < FormatLevel::SUPERSEDED_MESSAGES)
+    {
         details.superseded.clear();
     }
     let has_backfill = consumer.details.as_ref().is_some_and(|details| !details.backfill.is_empty());

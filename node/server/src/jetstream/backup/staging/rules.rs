@@ -50,7 +50,7 @@ impl Rules {
         if count as u64 > self.limits.consumers {
             return Err(error::MAXIMUM_CONSUMERS_LIMIT);
         }
-        if needs_level_4 && self.limits.format_level < FormatLevel::FOUR {
+        if needs_level_4 && self.limits.format_level < FormatLevel::ENTRY_RULES {
             return Err(rejected(
                 "a consumer whose filter was widened, or that has had an order or dead letters, needs format level 4",
             ));
@@ -74,7 +74,7 @@ impl Rules {
         // A stream with origins is restored whole, so it still has what its former sources copied.
         if let Some(old) = original
             && self.options.config.has_origins()
-            && self.limits.format_level >= FormatLevel::FOUR
+            && self.limits.format_level >= FormatLevel::REPLACED_SOURCES
         {
             new.replaced_sources.clone_from(&old.replaced_sources);
         }
@@ -88,7 +88,7 @@ impl Rules {
             return Err(bad_consumer(name, "its name is invalid"));
         }
         if let Some(key) =
-            consumer_settings::first_in_use(&config).filter(|_| self.limits.format_level < FormatLevel::FOUR)
+            consumer_settings::first_in_use(&config).filter(|_| self.limits.format_level < FormatLevel::WORKER_FEATURES)
         {
             return Err(bad_consumer(name, format_args!("{key} needs format level 4")));
         }
