@@ -9,6 +9,8 @@
 
 pub mod account;
 pub mod archive;
+#[doc(hidden)]
+pub mod backoff;
 pub mod balance;
 pub mod ban;
 pub mod budget;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use headwater_core::backoff::Backoff;
 use headwater_core::codec::SharedReader;
 use headwater_core::ids::{GroupId, NodeId, RaftNodeId};
 use headwater_transport::NodeTransport;
@@ -24,9 +25,7 @@ use super::transfers::Transfers;
 use super::types::{GroupKind, SnapshotHead, Vote};
 
 const LINK_POLL: Duration = Duration::from_millis(200);
-/// The pause after a failed attempt. It doubles with each further one.
-const BACKOFF_MIN: Duration = Duration::from_millis(200);
-const BACKOFF_MAX: Duration = Duration::from_secs(3);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(3));
 
 struct Turn {
     node: NodeId,
@@ -35,10 +34,15 @@ struct Turn {
 }
 
 /// What lasts from one of openraft's calls to the next.
-#[derive(Default)]
 pub(super) struct Attempts {
     turn: Option<Turn>,
-    backoff: Duration,
+    backoff: Backoff,
+}
+
+impl Default for Attempts {
+    fn default() -> Self {
+        Self { turn: None, backoff: BACKOFF }
+    }
 }
 
 /// Sends snapshots of `group` to its member `target`.
@@ -72,9 +76,8 @@ impl SnapshotSender<'_> {
                 }
                 Err(error) => self.report(turn.node, &error),
             }
-            attempts.backoff = (2 * attempts.backoff).clamp(BACKOFF_MIN, BACKOFF_MAX);
             drop(turn);
-            sleep(attempts.backoff).await;
+            sleep(attempts.backoff.advance()).await;
         } else {
             drop(body);
         }

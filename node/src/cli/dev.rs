@@ -12,6 +12,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail};
+use headwater_core::backoff::Backoff;
 use headwater_manifest::Sources;
 use headwater_protocol::count::counted;
 
@@ -32,7 +33,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a stop waits for the fence to be released. If that fails, the next start takes the fence over anyway.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The first and the longest delay before a node that has exited is restarted.
-const RESTART_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+const RESTART_PAUSE: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// Running for this long resets the delay.
 const STABLE: Duration = Duration::from_secs(60);
 
@@ -211,7 +212,7 @@ fn print_header(cluster: &LocalCluster, dir: &Path) {
 #[derive(Default)]
 struct RestartBackoff {
     started: Option<Instant>,
-    pause: Option<Duration>,
+    pauses: Option<Backoff>,
     due: Option<Instant>,
 }
 
@@ -219,11 +220,8 @@ impl RestartBackoff {
     /// Records that the node has exited, and returns the delay before its restart.
     fn ended(&mut self, now: Instant) -> Duration {
         let was_stable = self.started.is_none_or(|at| now.duration_since(at) >= STABLE);
-        let pause = match self.pause {
-            Some(last) if !was_stable => (last * 2).min(RESTART_PAUSE.1),
-            _ => RESTART_PAUSE.0,
-        };
-        self.pause = Some(pause);
+        self.pauses.take_if(|_| was_stable);
+        let pause = self.pauses.get_or_insert(RESTART_PAUSE).advance();
         self.due = Some(now + pause);
         pause
     }

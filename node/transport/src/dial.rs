@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::OptionFuture;
+use headwater_core::backoff::Backoff;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -141,7 +142,8 @@ impl Dialer {
     }
 
     async fn dial_directly<'a>(&self, inner: &'a Inner, is_redial: bool) -> Linked<'a> {
-        let (mut backoff, mut failing, mut address_failed) = (inner.timing.backoff_min, false, false);
+        let (mut backoff, mut failing, mut address_failed) =
+            (Backoff::new(inner.timing.backoff_min, inner.timing.backoff_max), false, false);
         if is_redial {
             self.pause(inner, &mut backoff, inner.links_changed.notified()).await;
         }
@@ -154,7 +156,10 @@ impl Dialer {
                     self.is_refused.store(false, Ordering::Relaxed);
                     return linked;
                 }
-                Err(NoLink::NotNeeded) => (backoff, failing) = (inner.timing.backoff_max, false),
+                Err(NoLink::NotNeeded) => {
+                    backoff.saturate();
+                    failing = false;
+                }
                 Err(NoLink::Failed(error)) => {
                     if !self.note_failure(inner, &target, &error) && !failing {
                         tracing::info!(peer = %target.name, addr = %target.addr, error = %chain(&error), "peer not reached");
@@ -185,14 +190,13 @@ impl Dialer {
         is_refused
     }
 
-    async fn pause(&self, inner: &Inner, backoff: &mut Duration, changed: impl Future<Output = ()>) {
+    async fn pause(&self, inner: &Inner, backoff: &mut Backoff, changed: impl Future<Output = ()>) {
         let name = self.target().name;
         let has_incoming = inner.incoming.lock().values().any(|caller| caller.peer.node_name == name);
         // A peer with a link to this node is running, so retry soon: only its address is unknown.
-        let pause = if has_incoming { CALLER_PAUSE_MAX.min(*backoff) } else { *backoff };
+        let pause = if has_incoming { CALLER_PAUSE_MAX.min(backoff.advance()) } else { backoff.advance() };
         // Jitter, so that nodes that lost their links at the same time do not redial in step.
         let pause = pause.mul_f64(0.75 + (tokio::random() % 500) as f64 / 1000.0);
-        *backoff = (*backoff * 2).min(inner.timing.backoff_max);
         let _unchanged = timeout(pause, changed).await;
     }
 

@@ -6,6 +6,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use headwater_core::backoff::Backoff;
 use headwater_core::cluster::liveness::{PROBE_EVERY_MS, PROMISE_MS_MAX, RoundTrip, Support, reliable_ms};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::NodeId;
@@ -104,16 +105,15 @@ impl Liveness {
     }
 
     async fn keep_connected(&self, transport: &NodeTransport, node: NodeId, header: Bytes) {
-        let mut pause = Duration::ZERO;
+        let mut backoff = Backoff::new(PROBE_EVERY / 2, REDIAL_PAUSE_MAX);
         loop {
             if let Ok(socket) = transport.open_direct(node, header.clone()).await {
                 let Err(error) = self.probe(node, socket).await;
                 tracing::debug!(%node, %error, "the connection for probes has ended");
                 self.set_connection(node, Connection::Closed);
-                pause = Duration::ZERO;
+                backoff.reset();
             }
-            pause = (2 * pause).clamp(PROBE_EVERY / 2, REDIAL_PAUSE_MAX);
-            sleep(pause).await;
+            sleep(backoff.advance()).await;
         }
     }
 

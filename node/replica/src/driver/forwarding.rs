@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use headwater_core::backoff::Backoff;
 use headwater_core::consumer::encode_forwarded;
 use headwater_core::stream::Command;
 use headwater_protocol::api::error::{self, ApiError};
@@ -37,7 +38,7 @@ impl Driver {
 
     async fn forward(self: Arc<Self>, target: String) {
         let has_letters = |machine: &Machine| machine.state().consumers().letters().queue(&target).is_some();
-        let (mut pause, mut has_failed) = (RETRY_MIN, false);
+        let (mut backoff, mut has_failed) = (Backoff::new(RETRY_MIN, RETRY_MAX), false);
         while tokio::time::timeout(LINGER, self.until(has_letters)).await.is_ok() && self.status.leads() {
             let stored = self.forward_batch(&target, has_failed).await;
             has_failed = stored.is_err();
@@ -53,10 +54,7 @@ impl Driver {
                 }
                 _ => {}
             }
-            if why.is_some() {
-                tokio::time::sleep(pause).await;
-            }
-            pause = if why.is_some() { (pause * 2).min(RETRY_MAX) } else { RETRY_MIN };
+            if has_failed { tokio::time::sleep(backoff.advance()).await } else { backoff.reset() }
         }
         // An erasure may have dropped the letters that the target failed to store.
         self.turn(|machine, fx| machine.letters_forwarded(&target, Some(0), fx));

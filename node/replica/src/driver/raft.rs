@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use headwater_core::backoff::Backoff;
 use headwater_core::catalog::StreamEntry;
 use headwater_core::consumer::EndReason;
 use headwater_core::ids::RaftNodeId;
@@ -41,7 +42,7 @@ const BOOTSTRAP_DELAY: Duration = Duration::from_secs(3);
 impl Driver {
     /// Runs the Raft member, and restarts it as needed. The member has been shut down when this returns.
     pub(super) async fn run_raft(self: &Arc<Self>, member: &Member, entry: &StreamEntry) {
-        let mut delay = RESTART_DELAY;
+        let mut backoff = Backoff::new(RESTART_DELAY, RESTART_DELAY_MAX);
         while !self.status.has_ended() {
             let group = match self.start_member(member, entry).await {
                 Ok(group) => group,
@@ -67,20 +68,19 @@ impl Driver {
             }
             self.files_released().await;
             if started.elapsed() > STABLE {
-                delay = RESTART_DELAY;
+                backoff.reset();
             }
             if self.turn(|machine, _| machine.take_restart()) {
                 tracing::info!(
                     stream = self.spec.name,
                     "restarting the Raft task: peers resume with the logs they have"
                 );
-            } else if delay >= RESTART_DELAY_MAX {
+            } else if backoff.is_saturated() {
                 // This replica's log may contradict the group's, so it must stop serving until it is repaired.
                 return self.fail(Failure::permanent(format!("the group's task died repeatedly: {why}")));
             } else {
                 tracing::error!(stream = self.spec.name, why, "the group's task died; reopening it on its storage");
-                sleep(delay).await;
-                delay *= 2;
+                sleep(backoff.advance()).await;
             }
             self.turn(|machine, _| machine.prepare_restart());
         }

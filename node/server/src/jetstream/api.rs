@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use headwater_broker::ConnHandle;
+use headwater_core::backoff::Backoff;
 use headwater_core::ids::{Account, NodeId};
 use headwater_core::memory::MemoryBudget;
 use headwater_protocol::api::error::ApiError;
@@ -145,7 +146,7 @@ impl ApiRelay {
             let now = tokio::time::Instant::now();
             now >= *deadline.get_or_insert(now + LEADER_TIMEOUT)
         };
-        let (mut pause, mut may_have_changed) = (Duration::from_millis(2), false);
+        let (mut backoff, mut may_have_changed) = (Backoff::new(Duration::from_millis(2), RETRY), false);
         let unavailable = |may_have_changed: bool| match may_have_changed {
             true => fail(&error::outcome_unknown()),
             false => fail(&self.why_unavailable(account, &route)),
@@ -198,8 +199,7 @@ impl ApiRelay {
             if is_overdue() {
                 return unavailable(may_have_changed);
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(RETRY);
+            tokio::time::sleep(backoff.advance()).await;
         }
     }
 

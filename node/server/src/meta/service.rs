@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use headwater_core::backoff::Backoff;
 use headwater_core::catalog::{
     Catalog, CatalogCommand, CatalogEntry, CatalogResponse, FenceNumber, ParsedConfig, StreamEntry, StreamKey,
     UnreadableConfig,
@@ -178,13 +179,12 @@ impl Meta {
         command: CatalogCommand,
     ) -> Result<(CatalogResponse, Option<NodeId>), MetaError> {
         let deadline = tokio::time::Instant::now() + WRITE_TIMEOUT;
-        let mut pause = Duration::from_millis(2);
+        let mut backoff = Backoff::new(Duration::from_millis(2), RETRY);
         loop {
             match self.write_once(encode(fence, command.clone())).await {
                 Ok((body, leader)) => return Ok((decode(&body)?, leader)),
                 Err(MetaError::NoLeader) if tokio::time::Instant::now() < deadline => {
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(RETRY);
+                    tokio::time::sleep(backoff.advance()).await;
                 }
                 Err(e) => return Err(e),
             }

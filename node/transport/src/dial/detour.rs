@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use headwater_core::backoff::Backoff;
 use headwater_core::format_level::FormatLevel;
 use tokio::time::sleep;
 
@@ -32,16 +33,17 @@ impl Dialer {
 
     /// Runs beside the direct dials, which get a head start unless `proven` has just reached the target.
     pub(super) async fn dial_through_relay<'a>(&self, inner: &'a Inner, mut proven: Option<NodeId>) -> Linked<'a> {
-        let (mut attempt, mut pause, own_name) = (0, POLL, inner.handler.local_hello().node_name);
+        let (mut attempt, own_name) = (0, inner.handler.local_hello().node_name);
+        let mut backoff = Backoff::new(POLL, inner.timing.backoff_max);
         loop {
             if proven.is_none() {
-                sleep(pause).await;
+                sleep(backoff.pause()).await;
             }
             let target = self.target();
             let is_needed =
                 target.name != own_name && inner.links.lock().values().all(|link| link.peer.node_name != target.name);
             let Some(relay) = proven.take().or_else(|| is_needed.then(|| self.choose_relay(inner, attempt))?) else {
-                pause = POLL;
+                backoff.reset();
                 continue;
             };
             match self.connect(inner, &target, Path::Relay(relay)).await {
@@ -51,7 +53,8 @@ impl Dialer {
                     tracing::debug!(peer = %target.name, %relay, error = %chain(&error), "peer not reached through a relay");
                 }
             }
-            (attempt, pause) = (attempt + 1, (pause * 2).min(inner.timing.backoff_max));
+            attempt += 1;
+            backoff.advance();
         }
     }
 
@@ -83,10 +86,10 @@ impl Dialer {
 
     /// Moves a relayed link to a direct connection as soon as there is one. Fails if that is refused.
     pub(super) async fn leave_relay(&self, inner: &Inner, link: &Link, switch: Switch) -> Result<(), HandshakeError> {
-        let (mut pause, mut address_failed) = (inner.timing.backoff_min, false);
+        let (mut backoff, mut address_failed) =
+            (Backoff::new(inner.timing.backoff_min, inner.timing.backoff_max), false);
         loop {
-            sleep(pause).await;
-            pause = (pause * 2).min(inner.timing.backoff_max);
+            sleep(backoff.advance()).await;
             // Requests would wait for the probes, which TCP may retransmit seconds later.
             if inner.handler.is_silent(link.peer.node_id) {
                 continue;

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use headwater_core::backoff::Backoff;
 use headwater_core::ids::StreamSeq;
 use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::copy::TOO_EARLY;
@@ -43,7 +44,7 @@ impl FeedTask {
     /// Runs on the stream's thread until it is dropped.
     pub(super) async fn run(self) {
         *self.feed.progress.lock() = Progress::default();
-        let (origin, mut pause) = (&self.feed.origin, RETRY_MIN);
+        let (origin, mut backoff) = (&self.feed.origin, Backoff::new(RETRY_MIN, RETRY_MAX));
         let cursor = || self.replica.read(|view| view.state.cursor(origin.id));
         let last_copied = Arc::new(LastCopied::new(&self.replica, origin));
         loop {
@@ -57,7 +58,7 @@ impl FeedTask {
                 };
                 if why.code == TOO_EARLY {
                     // Otherwise a whole batch would be fetched for each few messages that have become due.
-                    pause = RETRY_MAX;
+                    backoff.saturate();
                 }
                 let previous = self.feed.progress.lock().error.replace(why.clone());
                 if self.replica.leads()
@@ -66,8 +67,10 @@ impl FeedTask {
                     tracing::warn!(stream = self.copier.name, origin = origin.source.name, %why, "copying failed: retrying");
                 }
             }
-            tokio::time::sleep(pause).await;
-            pause = if cursor() == before { (pause * 2).min(RETRY_MAX) } else { RETRY_MIN };
+            tokio::time::sleep(backoff.advance()).await;
+            if cursor() != before {
+                backoff.reset();
+            }
         }
     }
 
