@@ -12,11 +12,12 @@ BUILD_SHIPPED = $(CARGO) build --profile lto --locked -q -p headwater
 export CARGO_TERM_COLOR ?= auto
 sim mutants: export RUSTC_WRAPPER ?= $(CURDIR)/tests/tools/rustc-wrapper
 
-.PHONY: help help-all demo dist check-macos test check upgrade e2e sim mutants soak sweep powerloss burst floods flood-seeds fuzz bench bench-quick bench-history bench-apps bench-access bench-websocket bench-workers bench-bulk bench-backup bench-mirrors bench-cli bench-settings bench-shards bench-features bench-stalls bench-slow-device bench-failover bench-saturate bench-catch-up scale micro restart fix generate tools
+.PHONY: help help-all demo dist check-macos test gate check upgrade e2e sim mutants soak sweep powerloss burst floods flood-seeds fuzz bench bench-quick bench-history bench-apps bench-access bench-websocket bench-workers bench-bulk bench-backup bench-mirrors bench-cli bench-settings bench-shards bench-features bench-stalls bench-slow-device bench-failover bench-saturate bench-catch-up scale micro restart fix generate tools
 
 help: ## list the main targets
 	@echo "  make demo       run three local nodes through two crashes and a durability change"
 	@echo "  make test       run every test, against real clients, nats-server and Kubernetes"
+	@echo "  make gate       run only the tests that your changes can affect"
 	@echo "  make check      run the Rust lints and unit tests only"
 	@echo "  make fix        format the code and apply clippy's fixes"
 	@echo "  make generate   regenerate the CRDs and the reference pages"
@@ -48,6 +49,9 @@ check-macos: ## type-check the platform crate for macOS; needs `rustup target ad
 
 test: ## every tier: Rust, cluster, SDK, conformance, Kubernetes (docs/testing.md)
 	@tests/run all
+
+gate: ## the tiers of `make test` that your changes can affect; BASE=commit to compare with
+	@tests/run gate $(BASE)
 
 check: ## the quick one: Rust only
 	@tests/run rust

@@ -44,7 +44,7 @@ def run_tests(directory: Path) -> int:
     passed = max(result.testsRun - failed - len(result.skipped), 0)
     if os.environ.get("CI") == "true":
         failed += len(result.skipped)
-    print(f"{directory.name}: {passed} passed, {failed} failed")
+    print(f"{directory.name}: {passed} passed, {failed} failed, {len(result.skipped)} skipped")
     return 1 if failed or not result.testsRun else 0
 
 
