@@ -1,7 +1,7 @@
 //! Reads Kubernetes manifests by kubectl's rules, for `headwater dev` and `kubectl headwater convert`.
 //!
 //! [`Sources`] loads the bytes, [`read`] splits them into [`Object`]s, and [`Object::conform`] compares one with its
-//! [`schema()`]. `docs/resources.md#manifest-files` lists the rules, and where they differ from kubectl's.
+//! [`schema()`]. `docs/reference/operator.md#manifest-files` lists the rules, and where they differ from kubectl's.
 
 mod conform;
 mod encoding;

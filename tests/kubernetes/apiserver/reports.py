@@ -1,4 +1,4 @@
-"""Faults known from the field (docs/testing.md#fault-coverage). They run last, and leave nothing behind; the very last
+"""Faults known from the field (docs/reference/tests.md#fault-coverage). They run last, and leave nothing behind; the very last
 takes our kinds away."""
 
 import json

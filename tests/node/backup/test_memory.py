@@ -20,7 +20,6 @@ def publish_long_ids(app, stream, mib):
     assert "error" not in app.request(f"{stream}.x")
 
 
-
 class Memory(unittest.TestCase):
     def test_pending_messages_are_restored_only_where_they_fit(self):
         backup = Storage(self.enterContext(scratch()))

@@ -38,7 +38,7 @@ class Observation:
 
 @dataclass(frozen=True)
 class Tolerance:
-    """A known difference. docs/compatibility.md declares it under its name."""
+    """A known difference. docs/reference/compatibility.md declares it under its name."""
 
     name: str
     # Patterns of the paths that it explains in this observation; none if it does not apply.

@@ -11,7 +11,7 @@ from programs import generate
 from shrink import shrink
 from tolerated import TOLERANCES, burst, publish, stream
 
-MANUAL = Path(__file__).resolve().parents[3] / "docs" / "compatibility.md"
+MANUAL = Path(__file__).resolve().parents[3] / "docs" / "reference" / "compatibility.md"
 PROGRAM = [stream(), publish("s.c"), publish("s.c"), publish("s.c")]
 
 

@@ -1,4 +1,4 @@
-"""The differences from nats-server that the tier tolerates. docs/compatibility.md declares each under the same name.
+"""The tolerated differences from nats-server. docs/reference/compatibility.md declares each under the same name.
 
 Each function returns the paths that its difference explains in one observation. Where Headwater's value follows from
 the ledger, the function checks it, so that a tolerated path cannot hold just any value.
