@@ -17,6 +17,8 @@ pub mod lists;
 pub mod loaded_config;
 mod names;
 pub mod observed;
+#[doc(hidden)]
+pub mod quorum;
 mod recovery;
 pub mod redundancy;
 pub mod render;

@@ -6,10 +6,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::ReplicaRole;
+use crate::quorum::{QUORUM_SILENT_MS, by_group, in_newest_term, is_voter, majority};
 use crate::wire::{GroupReport, RecoveryReport};
 
-/// A leader that no quorum has answered for this long (ms) has lost it.
-const QUORUM_SILENT_MS: u64 = 3_000;
 /// How many risks a message spells out.
 const NAMED_MAX: usize = 3;
 
@@ -84,16 +83,10 @@ pub fn check(
     let leaders = earlier.iter().flat_map(|report| &report.groups).filter(|group| group.role == ReplicaRole::Leader);
     let log_ends: BTreeMap<(u64, u64), u64> = leaders.map(|g| ((g.group, g.term), g.watermarks.accepted)).collect();
     let log_end = |g: &GroupReport| log_ends.get(&(g.group, g.term)).copied().unwrap_or(g.watermarks.accepted);
-    let mut replicas: BTreeMap<u64, Vec<Replica<'_>>> = BTreeMap::new();
-    let mut healthy_nodes = BTreeSet::new();
-    for report in reports.iter().filter(|report| report.node != node) {
-        if report.live_groups().all(|group| group.phase.serves()) {
-            healthy_nodes.insert(report.node.clone());
-        }
-        for group in &report.groups {
-            replicas.entry(group.group).or_default().push((report, group));
-        }
-    }
+    let others = || reports.iter().filter(|report| report.node != node);
+    let mut replicas = by_group(others().flat_map(|report| report.groups.iter().map(move |group| (report, group))));
+    let serving = others().filter(|report| report.live_groups().all(|group| group.phase.serves()));
+    let mut healthy_nodes: BTreeSet<String> = serving.map(|report| report.node.clone()).collect();
     let mut at_risk = Vec::new();
     for placed in groups {
         let replicas = replicas.remove(&placed.group).unwrap_or_default();
@@ -120,20 +113,14 @@ pub fn leads_a_quorum(group: &GroupReport) -> bool {
 
 /// A healthy leader of the newest term, which therefore has every committed entry.
 fn leader<'a>(replicas: &[Replica<'a>]) -> Option<&'a GroupReport> {
-    let term = replicas.iter().map(|(_, group)| group.term).max()?;
-    replicas.iter().map(|(_, group)| *group).find(|g| g.term == term && g.phase.serves() && leads_a_quorum(g))
+    in_newest_term(replicas.iter().map(|(_, group)| *group), |g| g.term).find(|g| g.phase.serves() && leads_a_quorum(g))
 }
 
 fn healthy_voters<'a>(leader: &GroupReport, log_end: u64, replicas: &[Replica<'a>]) -> BTreeSet<&'a str> {
-    let mut healthy = BTreeSet::new();
-    for &(report, group) in replicas {
-        let is_current = group.term == leader.term && group.watermarks.accepted >= log_end;
-        // By incarnation: a node that came back empty does not hold the vote of its old store.
-        if is_current && group.phase.serves() && leader.voters.iter().any(|voter| voter.node_id == report.node_id) {
-            healthy.insert(report.node.as_str());
-        }
-    }
-    healthy
+    let is_current = |group: &GroupReport| group.term == leader.term && group.watermarks.accepted >= log_end;
+    let voters = replicas.iter().filter(|(report, _)| is_voter(leader, report.node_id));
+    let healthy = voters.filter(|(_, group)| is_current(group) && group.phase.serves());
+    healthy.map(|&(report, _)| report.node.as_str()).collect()
 }
 
 fn risk(node: &str, placed: &PlacedGroup, leader: Option<&GroupReport>, healthy: &BTreeSet<&str>) -> Option<Risk> {
@@ -145,7 +132,7 @@ fn risk(node: &str, placed: &PlacedGroup, leader: Option<&GroupReport>, healthy:
         (planned, Some(leader)) => {
             let healthy_planned = placed.nodes.iter().filter(|name| healthy.contains(name.as_str())).count();
             let counts = [(healthy.len(), leader.voters.len()), (healthy_planned, planned)];
-            let (have, of) = counts.into_iter().find(|(have, of)| have * 2 <= *of)?;
+            let (have, of) = counts.into_iter().find(|(have, of)| *have < majority(*of))?;
             (false, format!("has only {have} of {of} voters healthy on the other nodes"))
         }
     };

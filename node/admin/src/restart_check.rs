@@ -2,11 +2,12 @@
 
 use std::collections::HashMap;
 
+use crate::quorum::{is_voter, majority};
 use crate::wire::{GroupReport, RecoveryReport, RestartCheck, RestartRisk, RiskKind};
 use crate::{ReplicaPhase, SyncMode};
 
 /// A voter that is this many entries behind still counts: it catches up within moments.
-const LAG_ENTRIES_MAX: u64 = 1024;
+const RESTART_LAG_ENTRIES_MAX: u64 = 1024;
 
 /// The caller's error from fetching a report.
 pub type FetchError = Box<dyn std::error::Error + Send + Sync>;
@@ -36,14 +37,14 @@ fn risk(own: &RecoveryReport, group: &GroupReport, reports: &Reports) -> Option<
     if group.voters.is_empty() {
         return Some((RiskKind::Unknown, "its voters are not known here".to_owned()));
     }
-    if !group.voters.iter().any(|voter| voter.node_id == own.node_id) {
+    if !is_voter(group, own.node_id) {
         return None;
     }
     if group.voters.len() == 1 {
         let why = "its only replica is here: it does not serve until this node is back";
         return Some((RiskKind::FewReplicas, why.to_owned()));
     }
-    let quorum = group.voters.len() / 2 + 1;
+    let quorum = majority(group.voters.len());
     let mut unfit = Vec::new();
     let mut fit = 0;
     for voter in group.voters.iter().filter(|voter| voter.node_id != own.node_id) {
@@ -90,7 +91,7 @@ fn fitness<'a>(
         SyncMode::NoWait => (theirs.watermarks.accepted, "accepted"),
     };
     let committed = group.watermarks.committed;
-    if at.saturating_add(LAG_ENTRIES_MAX) < committed {
+    if at.saturating_add(RESTART_LAG_ENTRIES_MAX) < committed {
         return Err(Unfit::Lags { word, at, committed });
     }
     Ok(())

@@ -9,7 +9,11 @@ use headwater_core::watermark::Watermarks;
 use headwater_protocol::rfc3339;
 use headwater_raft::Role;
 
-/// The promise in the report of a replica that does not know it. Every group keeps this one.
+// `leads_a_quorum` must say of a report what `GroupState::leads_a_majority` says of its replica. Neither crate depends
+// on the other, so each has the constant.
+const _: () = assert!(headwater_admin::quorum::QUORUM_SILENT_MS == headwater_raft::QUORUM_SILENT_MS);
+
+/// What a replica reports if it does not know its group's durability. No setting is weaker, so it never overstates.
 #[doc(hidden)]
 pub const WEAKEST_PROMISE: wire::Durability =
     wire::Durability { sync_mode: headwater_admin::SyncMode::NoWait, sync_interval_ms: None, allow_async_flush: true };

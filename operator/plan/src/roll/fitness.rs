@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use headwater_admin::quorum::{by_group, in_newest_term};
 use headwater_crds::{ReplicaPhase, ReplicaRole};
 
 use super::step::RollWait;
@@ -90,22 +91,16 @@ fn groups(view: &ClusterView, except: Option<&str>, now: Now) -> Vec<RollWait> {
 
 /// Every replica's report, by group ID.
 fn reports(view: &ClusterView, now: Now) -> BTreeMap<u64, Vec<ReplicaReport<'_>>> {
-    let mut reports: BTreeMap<u64, Vec<ReplicaReport<'_>>> = BTreeMap::new();
-    for pod in &view.pods {
-        for group in pod.report(now).into_iter().flat_map(RecoveryReport::live_groups) {
-            reports.entry(group.group).or_default().push((pod, group));
-        }
-    }
-    reports
+    let answers = view.pods.iter().filter_map(|pod| Some((pod, pod.report(now).ok()?)));
+    by_group(answers.flat_map(|(pod, report)| report.live_groups().map(move |group| (pod, group))))
 }
 
 /// The report of the group's leader, which alone knows the current membership. `None` unless exactly one replica claims
 /// to lead in the highest term that any reports.
 fn leader<'a>(reports: &[ReplicaReport<'a>]) -> Option<&'a GroupReport> {
-    let term = reports.iter().map(|(_, group)| group.term).max()?;
-    let mut leaders = reports.iter().filter(|(_, group)| group.role == ReplicaRole::Leader && group.term == term);
-    let (_, lead) = leaders.next()?;
-    leaders.next().is_none().then_some(*lead)
+    let newest = in_newest_term(reports.iter().map(|(_, group)| *group), |group| group.term);
+    let mut leaders = newest.filter(|group| group.role == ReplicaRole::Leader);
+    leaders.next().filter(|_| leaders.next().is_none())
 }
 
 fn group_blocker(

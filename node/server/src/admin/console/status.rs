@@ -1,6 +1,7 @@
 //! Classifies a group by comparing what its replicas report with what the catalog expects.
 
 use headwater_admin::observed::failed;
+use headwater_admin::quorum::{in_newest_term, majority};
 use headwater_admin::safety::Acting;
 use headwater_admin::wire::{CatalogueRole, Durability, NodeReport};
 use headwater_admin::{config, qualified_name};
@@ -86,12 +87,10 @@ impl Group {
         let reported = || briefs.iter().flatten();
         let is_running = |brief: &Option<Brief>| brief.is_some_and(|brief| !failed(brief.phase));
         let voters = || self.members.iter().zip(briefs).filter(|(member, _)| member.votes);
-        let has_quorum = 2 * voters().filter(|(_, brief)| is_running(brief)).count() > voters().count();
-        let term = reported().map(|brief| brief.term).max();
-        let leader = briefs.iter().enumerate().find_map(|(at, brief)| {
-            let brief = brief.filter(|brief| has_quorum && Some(brief.term) == term)?;
-            Some((at, brief.leader?))
-        });
+        let has_quorum = voters().filter(|(_, brief)| is_running(brief)).count() >= majority(voters().count());
+        let placed = briefs.iter().enumerate().filter_map(|(at, brief)| Some((at, brief.as_ref()?)));
+        let mut newest = in_newest_term(placed, |(_, brief)| brief.term);
+        let leader = newest.find_map(|(at, brief)| Some((at, brief.leader?))).filter(|_| has_quorum);
         // A sample taken during a leadership transfer finds no leader, although publishes are only delayed. It differs
         // from an outage in that every replica is running and there was a working leader moments ago.
         let is_between_leaders = briefs.iter().all(is_running)

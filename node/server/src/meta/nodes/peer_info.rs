@@ -9,10 +9,10 @@ use headwater_replica::{Replica, ReplicaSpec};
 
 use super::Nodes;
 
-/// A follower that is at most this many entries behind counts as current.
-const LAG_ENTRIES_MAX: u64 = 256;
+/// Clients see a follower as `current` if it is at most this many entries behind the leader's last one.
+const SHOWN_CURRENT_LAG_ENTRIES_MAX: u64 = 256;
 /// It must also have answered within this time; heartbeats go out every 400 ms.
-const SILENT_MS_MAX: u64 = 3_000;
+const SHOWN_CURRENT_SILENT_MS_MAX: u64 = 3_000;
 
 impl Nodes {
     /// Leader and followers, including those that are placed but have not joined the group yet.
@@ -54,9 +54,10 @@ impl Nodes {
             let lag = matched.lag_behind(state.accepted);
             // A replica adds redundancy only once its own log says that it votes.
             let votes = state.members.counts(id) && state.members.at.is_none_or(|at| at.index.get() <= matched.get());
+            let is_heard = heard.is_some_and(|ms| ms <= SHOWN_CURRENT_SILENT_MS_MAX);
             PeerInfo {
                 name: self.label(id),
-                current: votes && !offline && lag <= LAG_ENTRIES_MAX && heard.is_some_and(|ms| ms <= SILENT_MS_MAX),
+                current: votes && !offline && lag <= SHOWN_CURRENT_LAG_ENTRIES_MAX && is_heard,
                 offline,
                 active: i64::try_from(heard.unwrap_or(0).saturating_mul(1_000_000)).unwrap_or(i64::MAX),
                 lag,
