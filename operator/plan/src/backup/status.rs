@@ -28,7 +28,8 @@ pub fn report(task: &Task<'_>, obstacle: Option<Obstacle>, jobs: &[Job], pods: &
     status
 }
 
-/// The status of a schedule that is suspended for a Restore. A hold that makes it overdue stalls it.
+/// The status of a schedule that is suspended for a Restore. It is reported as stalled if only an administrator can
+/// end the suspension, or if the next backup is overdue.
 #[doc(hidden)]
 pub fn report_held(task: &Task<'_>, hold: Hold, jobs: &[Job], pods: &[Pod], now: Now) -> RunStatus {
     if task.schedule.is_some_and(|schedule| schedule.is_suspended) {

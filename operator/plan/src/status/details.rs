@@ -53,8 +53,8 @@ pub fn add_replays(status: &mut StreamStatus, details: impl Fn(&str) -> Option<R
     }
 }
 
-/// Keeps the record of a replica that its leader does not list, but that its node still `has`, as during a rejoin. The
-/// record marks how much of that node's history has had its events.
+/// Keeps the last recovery of a replica that its leader does not list, but that its node still `has`, as during a
+/// rejoin. The operator emits Kubernetes events for the recoveries after that one, so without it they could repeat.
 pub fn keep_rejoining(status: &mut StreamStatus, previous: Option<&StreamStatus>, has: impl Fn(&str) -> bool) {
     for (node, record) in previous.into_iter().flat_map(|previous| &previous.last_recoveries) {
         if let Err(at) = status.replicas.binary_search_by(|replica| replica.node.cmp(node))

@@ -194,7 +194,7 @@ impl ConsumerPump {
         self.local = local;
     }
 
-    /// Whether a new proposal must wait for one in flight.
+    /// Whether new proposals must wait: after a refusal, during a pause or suspension, or for proposals in flight.
     pub(super) fn is_blocked(&self) -> bool {
         let held = self.in_flight.refused || self.hold_until.is_some() || self.suspended_until.is_some();
         held || (self.resync && !self.in_flight.proposals.is_empty()) || self.in_flight.proposals.len() >= IN_FLIGHT_MAX
@@ -341,7 +341,8 @@ impl ConsumerPump {
         let searched_through = self.cursor.position().get().saturating_sub(1);
         let nothing_new = self.in_flight.proposals.is_empty() && !decided.deliveries.iter().any(Assigned::is_new);
         let delivered = state.delivered().stream.get();
-        // The messages that "last per subject" passed over are released once the log has the end of that part.
+        // With interest retention, the older messages that a "last per subject" consumer skips are removed only when
+        // its logged position reaches `last_per_subject_through`. So that skip is logged at once, however short.
         let releases = view.removes_unneeded()
             && state
                 .last_per_subject_through()
