@@ -19,6 +19,9 @@
 //! returns, an administrator can force a [recovery](crate::regroup). The damaged voter of a pair can instead be
 //! [refilled](crate::refill). `node/replica/src/set/rejoin.rs` polls the peers and carries out the steps.
 
+#[doc(hidden)]
+pub mod poll;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -33,8 +36,7 @@ pub const QUORUM_SILENT_MS: u64 = 3_000;
 /// After this long, a leader that still has a quorum has it without the quarantined replica.
 const QUORUM_PROVEN_AFTER: Duration = Duration::from_millis(QUORUM_SILENT_MS + 1_000);
 /// After this long without a leader, an election in progress no longer explains it.
-#[doc(hidden)]
-pub const LEADERLESS_AFTER: Duration = QUORUM_PROVEN_AFTER.saturating_mul(2);
+const LEADERLESS_AFTER: Duration = QUORUM_PROVEN_AFTER.saturating_mul(2);
 
 /// The condition that a replica reports to its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -23,9 +23,9 @@
 use std::time::Duration;
 
 use headwater_core::catalog::{CatalogCommand, CatalogResponse, StreamEntry};
-use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{RaftNodeId, StreamId};
-use headwater_core::rejoin::{LEADERLESS_AFTER, Next, Resumption, Standing, confirm_resume, decide, decide_by_leader};
+use headwater_core::rejoin::poll::{Poll, Quarantined, Step};
+use headwater_core::rejoin::{Next, Resumption, Standing, confirm_resume};
 use headwater_raft::Members;
 use headwater_raft::force_recovery::last_members;
 use headwater_storage::replica_file::ReplicaFile;
@@ -64,14 +64,12 @@ impl Quarantine<'_> {
         let Self { set, entry, own, .. } = self;
         let (env, stream) = (&set.env, &entry.key.name);
         let votes_by_log = self.votes_by_log().await;
-        let (began, mut logged, mut leaderless_since) = (Instant::now(), None, None);
+        let (began, mut logged, mut leaderless_since) = (Instant::now(), None, None::<Instant>);
         while set.is_known(entry.id) && !env.stopping.is_cancelled() {
             let (is_catalog_current, current) = (env.catalog.is_current(), env.entry(entry.id));
             let votes_by_catalog = current.as_ref().is_none_or(|entry| entry.votes(own));
-            let votes = votes_by_log || votes_by_catalog;
-            // No commit depended on a learner, and it cannot be elected, so peers need not consider its log.
-            let why = if votes || standing == Standing::Damaged { standing } else { Standing::Rejoining };
-            *self.recovery.quarantine.lock() = Some((own, if votes { why } else { Standing::Rejoining }));
+            let quarantined = Quarantined { id: own, standing, votes_by_log, votes_by_catalog };
+            *self.recovery.quarantine.lock() = Some((own, quarantined.reported()));
             // The catalog no longer lists this id: the replica has a new one, or has been removed.
             if let Some(current) = current.as_ref().filter(|entry| entry.members().all(|member| member.raft_id != own))
             {
@@ -90,67 +88,67 @@ impl Quarantine<'_> {
             // A change may also have begun while the others were asked.
             let members_change =
                 latest.entry.members_change(own) || env.entry(entry.id).is_some_and(|now| now.members_change(own));
-            let next = match decide(own, why, votes, &others) {
-                Next::Rejoin if votes && members_change => decide_by_leader(own, why, &others, absent),
-                // The log may lack the entry that took this replica's vote away, and then the leader never loses its
-                // quorum. So the replica asks to be removed as a learner, which a leader refuses to a voter.
-                // Before level 4, a leader may agree without a commit.
-                Next::Wait { .. }
-                    if !votes_by_catalog && env.catalog.format_level() >= FormatLevel::COMMITTED_REMOVALS =>
-                {
-                    decide(own, why, false, &others)
-                }
-                next => next,
+            let (is_in_memory, format_level) = (env.is_in_memory(), env.catalog.format_level());
+            let poll = Poll {
+                own: quarantined,
+                others,
+                absent,
+                members_change,
+                is_catalog_current,
+                is_in_memory,
+                format_level,
             };
+            let (why, next) = (quarantined.why(), poll.next());
             if logged != Some((next.clone(), is_catalog_current)) {
+                let others = &poll.others;
                 tracing::info!(stream, ?why, ?others, ?next, is_catalog_current, "this replica is quarantined");
                 latest.show(why, &next, is_catalog_current);
                 logged = Some((next.clone(), is_catalog_current));
             }
             leaderless_since =
                 matches!(next, Next::Resume { .. }).then(|| leaderless_since.unwrap_or_else(Instant::now));
-            // During a membership change, the other voters may be a quorum that the catalog does not show.
-            let may_elect = members_change && leaderless_since.is_some_and(|since| since.elapsed() < LEADERLESS_AFTER);
-            match next {
-                // An outdated catalog may list members that were replaced or have left.
-                _ if !is_catalog_current => {}
-                Next::Rejoin => self.ask_for_new_id().await,
-                Next::RejoinWithout(leader) => match latest.leave_group(leader).await {
-                    Ok(()) => self.ask_for_new_id().await,
-                    Err(error) => tracing::info!(stream, %error, "the leader has not removed this learner yet"),
-                },
-                Next::Resume { .. } if env.is_in_memory() && may_elect => {}
-                Next::Resume { leader, .. } if env.is_in_memory() => {
-                    // One round of answers may mix moments before and after an entry was copied.
-                    let others = in_memory::ask_standings(env, latest.entry, own).await;
-                    if let Some(longest) = confirm_resume(own, why, &others, leader) {
-                        in_memory::regroup(env, latest.entry, leader, longest).await;
-                    }
-                }
-                Next::Resume { leader, .. } => {
-                    latest.restart_others(leader);
-                    // A link delivers in order, so a peer that answers this has handled the restart request.
-                    let others = env.ask_standings(latest.entry, own).await;
-                    if let Some(longest) = confirm_resume(own, why, &others, leader) {
-                        tracing::warn!(stream, longest = %leader, "there is no quorum to rejoin: resuming from the longest log");
-                        // Peers still see this replica as quarantined, because its log proves nothing until there is a
-                        // leader.
-                        let resumption = Resumption::new(longest, &others, env.host.now());
-                        return Release::Resume { leader, resumption };
-                    }
-                }
-                Next::Wait { .. } | Next::Stuck if why == Standing::Damaged => {
-                    let stopped = set.get(entry.id).filter(|replica| replica.spec().raft_id == own);
-                    let applied = stopped.map(|replica| replica.0.read(|machine| machine.state().applied()));
-                    if has_offer(env, latest.entry, own, applied.unwrap_or_default()).await {
-                        return Release::Refill;
-                    }
-                }
-                Next::Wait { .. } | Next::Stuck => {}
+            let step = poll.step(&next, leaderless_since.map_or(Duration::ZERO, |since| since.elapsed()));
+            if let Some(release) = self.take(step, why, &latest).await {
+                return release;
             }
             env.pause(POLL).await;
         }
         Release::Cancelled
+    }
+
+    /// Carries out `step`, which may end the quarantine. `latest` has the current members.
+    async fn take(&self, step: Step, why: Standing, latest: &Quarantine<'_>) -> Option<Release> {
+        let Self { set, entry, own, .. } = *self;
+        let (env, stream) = (&set.env, &entry.key.name);
+        match step {
+            Step::Wait => {}
+            Step::AskForNewId => self.ask_for_new_id().await,
+            Step::LeaveGroup(leader) => match latest.leave_group(leader).await {
+                Ok(()) => self.ask_for_new_id().await,
+                Err(error) => tracing::info!(stream, %error, "the leader has not removed this learner yet"),
+            },
+            Step::Regroup(leader) => {
+                // One round of answers may mix moments before and after an entry was copied.
+                let others = in_memory::ask_standings(env, latest.entry, own).await;
+                let longest = confirm_resume(own, why, &others, leader)?;
+                in_memory::regroup(env, latest.entry, leader, longest).await;
+            }
+            Step::Resume(leader) => {
+                latest.restart_others(leader);
+                // A link delivers in order, so a peer that answers this has handled the restart request.
+                let others = env.ask_standings(latest.entry, own).await;
+                let longest = confirm_resume(own, why, &others, leader)?;
+                tracing::warn!(stream, longest = %leader, "there is no quorum to rejoin: resuming from the longest log");
+                // Peers still see this replica as quarantined, because its log proves nothing until there is a leader.
+                return Some(Release::Resume { leader, resumption: Resumption::new(longest, &others, env.host.now()) });
+            }
+            Step::AskForRefill => {
+                let stopped = set.get(entry.id).filter(|replica| replica.spec().raft_id == own);
+                let applied = stopped.map(|replica| replica.0.read(|machine| machine.state().applied()));
+                return has_offer(env, latest.entry, own, applied.unwrap_or_default()).await.then_some(Release::Refill);
+            }
+        }
+        None
     }
 
     /// Whether the replica's log or checkpoint makes it a voter. The catalog learns of a promotion only later.
