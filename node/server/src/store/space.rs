@@ -16,7 +16,7 @@ pub(crate) struct Space {
     max_store_size: StoreLimit,
     guard: Mutex<SpaceGuard>,
     measured: Mutex<Option<StoreSpace>>,
-    /// For `--wal-dir`. It keeps the default floor, because `--min-free-space` is chosen for a larger volume.
+    /// For `--wal-dir`. `--min-free-space` is chosen for a larger volume, so it applies here only if it is 0.
     wal_guard: Mutex<SpaceGuard>,
     wal_measured: Mutex<Option<StoreSpace>>,
     /// A copy of `measured.is_low` that needs no lock, because it is read for every message. It is also set while
