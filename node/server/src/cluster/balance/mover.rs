@@ -22,9 +22,9 @@ use crate::runtime::{TimeSlice, random_id};
 use crate::shard::LocalStreams;
 use crate::store::space::Space;
 
-/// A follower counts as current if it answered within this time and is at most `LAG_ENTRIES_MAX` behind.
+/// A follower counts as current if it answered within this time and is at most `TRANSFER_LAG_ENTRIES_MAX` behind.
 const SILENCE_MS_MAX: u64 = 3_000;
-const LAG_ENTRIES_MAX: u64 = 256;
+const TRANSFER_LAG_ENTRIES_MAX: u64 = 256;
 /// How long a cancellation waits for this node's copy of the catalog.
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -139,7 +139,10 @@ impl Mover {
         let is_current = |voter: &RaftNodeId| {
             *voter != replica.spec().raft_id
                 && state.heard_ms.iter().any(|(id, ms)| id == voter && *ms < SILENCE_MS_MAX)
-                && state.matched.iter().any(|(id, at)| id == voter && at.lag_behind(state.committed) <= LAG_ENTRIES_MAX)
+                && state
+                    .matched
+                    .iter()
+                    .any(|(id, at)| id == voter && at.lag_behind(state.committed) <= TRANSFER_LAG_ENTRIES_MAX)
         };
         let current = state.members.voters().into_iter().filter(is_current);
         let followers = current.filter_map(|voter| self.nodes.name_of(voter)).map(NodeName::new).collect();
