@@ -12,9 +12,9 @@ use tokio::sync::oneshot;
 use crate::fanout::{Behind, Fanout, Lagging, Outcome};
 use crate::memory::Use;
 use crate::message::{Envelope, Inbound, Source};
-use crate::state::interest::Interest;
-use crate::state::interest::backlog::{Cursor, Queued, TURN_UNITS};
+use crate::state::interest::backlog::TURN_UNITS;
 use crate::state::router::Routes;
+use crate::state::{Cursor, Interest, Queued};
 
 /// Units for matching a queued message again.
 const RESUME_UNITS: usize = 8;

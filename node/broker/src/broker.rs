@@ -176,7 +176,7 @@ impl Broker {
         conn.finish();
         conn.0.router().inner.unsubscribe_all(&conn.0);
         if self.inner.conns.lock().remove(&conn.0.id).is_some() {
-            conn.0.router().inner.retired.add(&conn.0);
+            conn.0.retire();
             conn.0.router().inner.lagging.lock().remove(&conn.0.id);
             self.log_out(conn);
             if conn.0.admission == Admission::Reserve {

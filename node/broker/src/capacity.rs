@@ -16,10 +16,9 @@ use crate::memory::Use;
 use crate::offer::{self, Offer, SMALL_BYTES_MAX};
 use crate::outbox::LAGGING_BYTES_MIN;
 use crate::state::conn::Conn;
-use crate::state::interest::Interest;
-use crate::state::interest::index::{Group, Subscribers};
 use crate::state::interest::peers::Window;
 use crate::state::router::{Router, Routes};
+use crate::state::{Group, Interest, Subscribers};
 
 /// The eighths of the output's share that an account and the whole node may fill for a receiver that is behind.
 const FOR_ANY: (usize, usize) = (3, 4);

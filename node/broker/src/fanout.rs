@@ -13,13 +13,10 @@ use crate::message::{Envelope, Source};
 use crate::outbox::LAGGING_BYTES_MIN;
 use crate::peer_wire;
 use crate::state::conn::ConnHandle;
-use crate::state::interest::Interest;
-use crate::state::interest::backlog::Cursor;
-use crate::state::interest::index::{Group, Subscribers};
 use crate::state::interest::peers::Peers;
 use crate::state::node::Node;
 use crate::state::router::Routes;
-use crate::state::subscription::Subscription;
+use crate::state::{Cursor, Group, Interest, Subscribers, Subscription};
 
 /// A unit of work is one small delivery, or copying this many bytes: about 50 ns.
 const UNIT_BYTES: usize = 256;

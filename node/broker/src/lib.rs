@@ -14,7 +14,7 @@
 //! | `memory` | The broker's shares of the memory budget |
 //! | `payloads`, `reply_cache`, `outbox`, `emitted` | Output that waits for a client, and messages that wait for a stream |
 //! | `offer` | How much more output a node takes |
-//! | `state` | The records that point to each other: the node, its routers, connections and subscriptions |
+//! | `state` | The node, its routers, connections and subscriptions, in layers of their own |
 //! | `subscribe` | Changes to interest, by clients, streams and peers |
 //! | `reply` | Direct replies to one connection |
 //! | `capacity` | Memory for the messages of senders that can wait |

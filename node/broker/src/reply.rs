@@ -7,9 +7,9 @@ use std::sync::atomic::Ordering;
 use crate::message::Inbound;
 use crate::outbox::OutState;
 use crate::reply_cache::parent;
+use crate::state::Subscription;
 use crate::state::conn::{Conn, ConnHandle};
 use crate::state::router::Routes;
-use crate::state::subscription::Subscription;
 
 impl ConnHandle {
     /// Writes a message to this connection's own subscription that matches `reply`. False when that subscription is not

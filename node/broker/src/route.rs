@@ -20,10 +20,8 @@ use crate::peer_wire::Routed;
 use crate::reply_cache::parent;
 use crate::state::conn::{Conn, ConnHandle};
 use crate::state::handlers::{JetStream, Turn};
-use crate::state::interest::Interest;
-use crate::state::interest::backlog::Cursor;
 use crate::state::router::{Router, Routes};
-use crate::state::subscription::Subscription;
+use crate::state::{Cursor, Interest, Subscription};
 pub use crate::subscribe::watch::Watch;
 
 /// A fan-out up to this size needs no credit, as the publisher's own turn bounds it.

@@ -15,10 +15,10 @@ use headwater_protocol::wire_error::WireError;
 
 use crate::memory::Admission;
 use crate::state::conn::ConnHandle;
-use crate::state::interest::Interest;
-use crate::state::interest::index::{Subscriber, cost_bytes};
+use crate::state::interest::index::Subscriber;
 use crate::state::router::{Router, Routes};
-use crate::state::subscription::{Subscription, SubscriptionKey};
+use crate::state::subscription::{SubscriptionKey, cost_bytes};
+use crate::state::{Interest, Subscription};
 
 impl Router {
     /// Lets messages to `subjects` be stored by `stream`, in place of the subjects it had. Invalid ones are skipped.
@@ -70,6 +70,7 @@ impl Router {
         let count = conn.subscriptions.load(Ordering::Relaxed);
         let admission = self.inner.node.memory.admit_subscription(count, cost_bytes(filter, queue));
         let reserved = admission.ok_or(WireError::SubscriptionsExceeded)? == Admission::Reserve;
+        conn.total_subscriptions.fetch_add(1, Ordering::Relaxed);
         let subscription = Subscription::new(Arc::clone(conn), filter, queue, key, interest.index.inserted, reserved);
         let is_filtered = permissions.is_some_and(|permissions| permissions.subscribe.must_filter(filter));
         subscription.is_filtered.store(is_filtered, Ordering::Relaxed);

@@ -3,13 +3,12 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use headwater_core::ids::Account;
 use parking_lot::Mutex;
 
-use super::conn::{ClientNames, Conn};
 use super::subscription::SubscriptionDetail;
 
 /// The totals of an account's closed connections.
@@ -24,25 +23,17 @@ pub(crate) struct Retired {
     pub(crate) out_bytes: AtomicU64,
 }
 
-impl Retired {
-    pub(crate) fn add(&self, conn: &Conn) {
-        let out = conn.out.lock();
-        for (total, count) in [
-            (&self.connections, 1),
-            (&self.subscriptions, conn.total_subscriptions.load(Ordering::Relaxed)),
-            (&self.out_messages, out.messages),
-            (&self.out_bytes, out.message_bytes),
-            (&self.in_messages, conn.in_messages.load(Ordering::Relaxed)),
-            (&self.in_bytes, conn.in_bytes.load(Ordering::Relaxed)),
-        ] {
-            total.fetch_add(count, Ordering::Relaxed);
-        }
-    }
-}
-
 /// The most recently closed connections, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Closed(pub(crate) Mutex<VecDeque<Arc<Snapshot>>>);
+
+/// The name, language and version from the client's CONNECT.
+#[derive(Debug, Default, Clone)]
+pub(crate) struct ClientNames {
+    pub(crate) name: String,
+    pub(crate) lang: String,
+    pub(crate) version: String,
+}
 
 /// A connection at one instant: now, or when it closed.
 #[derive(Debug)]

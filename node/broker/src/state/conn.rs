@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::close_reason::CloseReason;
+use super::closed::ClientNames;
 use super::port::Port;
 use super::router::Router;
 use super::subscription::Subscription;
@@ -47,7 +48,7 @@ pub(crate) struct Conn {
     /// No other lock is taken while this one is held.
     pub(crate) activity: Mutex<activity::Activity>,
     pub(crate) total_subscriptions: AtomicU64,
-    pub(crate) out: Outbox<Arc<Subscription>>,
+    pub(crate) out: Outbox<Arc<Subscription<Conn>>>,
     /// Counts what is reserved for messages that are not in `out` yet.
     pub(crate) destination: Arc<Destination>,
     /// It is among its account's [`lagging`](super::router::Routes::lagging) connections.
@@ -70,14 +71,6 @@ impl fmt::Debug for Conn {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Conn").field("id", &self.id).finish_non_exhaustive()
     }
-}
-
-/// The name, language and version from the client's CONNECT.
-#[derive(Debug, Default, Clone)]
-pub(crate) struct ClientNames {
-    pub(crate) name: String,
-    pub(crate) lang: String,
-    pub(crate) version: String,
 }
 
 impl Conn {
@@ -138,15 +131,15 @@ impl Conn {
 
     /// Queues one message for `to`, a subscription of this connection. Returns the bytes pending, or `None` if the
     /// connection is closing.
-    pub(crate) fn deliver(&self, to: &Subscription, msg: &Inbound<'_>) -> Option<usize> {
+    pub(crate) fn deliver(&self, to: &Subscription<Conn>, msg: &Inbound<'_>) -> Option<usize> {
         let mut state = self.out.lock();
         self.deliver_locked(&mut state, to, msg)
     }
 
     pub(crate) fn deliver_locked(
         &self,
-        state: &mut OutState<Arc<Subscription>>,
-        to: &Subscription,
+        state: &mut OutState<Arc<Subscription<Conn>>>,
+        to: &Subscription<Conn>,
         msg: &Inbound<'_>,
     ) -> Option<usize> {
         let address = Address { subject: msg.subject, sid: &to.key.sid, reply: msg.reply };
@@ -175,7 +168,7 @@ impl Conn {
     #[inline(never)]
     fn push_shared(
         &self,
-        state: &mut OutState<Arc<Subscription>>,
+        state: &mut OutState<Arc<Subscription<Conn>>>,
         to: Address<'_>,
         msg: &Inbound<'_>,
     ) -> Option<Pushed> {

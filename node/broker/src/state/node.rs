@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use headwater_core::ids::Account;
+use headwater_credentials::auth_file::SYSTEM_ACCOUNT;
 use headwater_host::watched_files::Watched;
 use headwater_protocol::info::Info;
 use headwater_transport::Transport;
@@ -64,6 +65,21 @@ pub(crate) struct Node {
 impl Node {
     pub(crate) fn all_conns(&self) -> Vec<Arc<Conn>> {
         self.conns.lock().values().cloned().collect()
+    }
+
+    /// A reload may have given the name to a tenant, which must not be taken for the system account.
+    fn system_alias(&self) -> Option<&str> {
+        let alias = self.labels.get()?.system_account.as_deref()?;
+        let is_taken = self.standard.credentials.as_ref().is_some_and(|file| file.now().accounts().contains_key(alias));
+        (!is_taken).then_some(alias)
+    }
+
+    pub(crate) fn account_name<'a>(&'a self, account: &'a str) -> &'a str {
+        if account == SYSTEM_ACCOUNT { self.system_alias().unwrap_or(account) } else { account }
+    }
+
+    pub(crate) fn account_named(&self, name: &str) -> Account {
+        Account::new(if self.system_alias() == Some(name) { SYSTEM_ACCOUNT } else { name })
     }
 
     /// A number below `bound`, well enough spread to share work among queue members.

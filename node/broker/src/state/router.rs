@@ -8,6 +8,7 @@ use headwater_core::ids::Account;
 use parking_lot::Mutex;
 
 use super::closed::Retired;
+use super::conn::Conn;
 use super::interest::Interest;
 use super::node::Node;
 use crate::memory::AccountOutput;
@@ -22,7 +23,7 @@ pub struct Router {
 pub(crate) struct Routes {
     pub(crate) account: Account,
     pub(crate) node: Arc<Node>,
-    pub(crate) interest: Mutex<Interest>,
+    pub(crate) interest: Mutex<Interest<Conn>>,
     /// Changes with the index, under its lock.
     pub(crate) generation: AtomicU64,
     pub(crate) api_watchers: AtomicUsize,

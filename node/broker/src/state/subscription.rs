@@ -3,15 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use headwater_protocol::subject;
 use serde::Serialize;
 use smallvec::SmallVec;
 
-use super::conn::Conn;
-
-/// A client's subscription. Subscriptions are compared by their key.
+/// A subscription of the connection `C`. Subscriptions are compared by their key.
 #[derive(Debug)]
-pub(crate) struct Subscription {
-    pub(crate) conn: Arc<Conn>,
+pub(crate) struct Subscription<C> {
+    pub(crate) conn: Arc<C>,
     pub(crate) key: SubscriptionKey,
     pub(crate) filter: Box<[u8]>,
     pub(crate) queue: Option<Box<[u8]>>,
@@ -40,25 +39,25 @@ impl SubscriptionKey {
     }
 }
 
-impl Ord for Subscription {
+impl<C> Ord for Subscription<C> {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         self.key.cmp(&other.key)
     }
 }
 
-impl PartialOrd for Subscription {
+impl<C> PartialOrd for Subscription<C> {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Subscription {
+impl<C> PartialEq for Subscription<C> {
     fn eq(&self, other: &Self) -> bool {
         self.key == other.key
     }
 }
 
-impl Eq for Subscription {}
+impl<C> Eq for Subscription<C> {}
 
 /// A subscription as the monitoring pages list it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -79,17 +78,24 @@ impl SubscriptionDetail {
     }
 }
 
-impl Subscription {
+/// An estimate of the memory that one subscription takes, and so of the work of adding or removing it.
+pub(crate) fn cost_bytes(filter: &[u8], queue: Option<&[u8]>) -> usize {
+    const ENTRY_BYTES: usize = 512;
+    const TRIE_NODE_BYTES: usize = 256;
+    let trie_nodes = if subject::has_wildcards(filter) { subject::tokens(filter).count() } else { 0 };
+    ENTRY_BYTES + 3 * filter.len() + trie_nodes * TRIE_NODE_BYTES + queue.map_or(0, |name| ENTRY_BYTES + 2 * name.len())
+}
+
+impl<C> Subscription<C> {
     pub(crate) fn new(
-        conn: Arc<Conn>,
+        conn: Arc<C>,
         filter: &[u8],
         queue: Option<&[u8]>,
         key: SubscriptionKey,
         serial: u64,
         reserved: bool,
-    ) -> Subscription {
-        conn.total_subscriptions.fetch_add(1, Ordering::Relaxed);
-        Subscription {
+    ) -> Self {
+        Self {
             conn,
             key,
             filter: filter.into(),
@@ -103,7 +109,7 @@ impl Subscription {
     }
 
     pub(crate) fn cost_bytes(&self) -> usize {
-        super::interest::index::cost_bytes(&self.filter, self.queue.as_deref())
+        cost_bytes(&self.filter, self.queue.as_deref())
     }
 
     pub(crate) fn detail(&self) -> SubscriptionDetail {
@@ -114,19 +120,8 @@ impl Subscription {
             sid: text(&self.key.sid),
             msgs: self.delivered.load(Ordering::Relaxed),
             max: Some(self.max.load(Ordering::Relaxed)).filter(|max| *max > 0),
-            cid: self.conn.id,
+            cid: self.key.conn,
         }
-    }
-
-    /// Whether its user may receive a message that is sent `to` a subject which it matches. A consumer's delivery has
-    /// another `subject` of its own.
-    pub(crate) fn admits(&self, to: &[u8], subject: &[u8]) -> bool {
-        let queue = self.queue.as_deref();
-        !self.is_filtered.load(Ordering::Relaxed)
-            || self.conn.permissions().is_none_or(|permissions| {
-                permissions.subscribe.allows(to, queue)
-                    && (to == subject || !permissions.subscribe.denies(subject, queue))
-            })
     }
 
     /// Claims one delivery. `None` when its maximum is reached already, `Some(true)` when this is the last one.

@@ -187,8 +187,9 @@ impl Broker {
             bytes += detail.memory_bytes();
             bytes <= CLOSED_SUBSCRIPTION_BYTES_MAX
         };
+        let interest = &conn.router().inner.interest;
         snapshot.last_subscriptions =
-            conn.router().inner.interest.lock().subscriptions_of(conn).map(|s| s.detail()).take_while(fits).collect();
+            interest.lock().subscriptions_of(conn.id).map(|s| s.detail()).take_while(fits).collect();
         let mut closed = self.inner.closed.0.lock();
         if closed.len() == CLOSED_MAX {
             closed.pop_front();

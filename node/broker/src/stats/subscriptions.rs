@@ -14,9 +14,9 @@ use super::Paging;
 use crate::broker::Broker;
 use crate::peer_wire::InterestKey;
 use crate::state::conn::Conn;
-use crate::state::interest::Interest;
 use crate::state::router::Router;
-use crate::state::subscription::{Subscription, SubscriptionDetail, SubscriptionKey};
+use crate::state::subscription::{SubscriptionDetail, SubscriptionKey};
+use crate::state::{Interest, Subscription};
 
 const SLICE: usize = 256;
 

@@ -11,7 +11,7 @@ use headwater_transport::{Kind, NodeId};
 
 use super::upkeep::{self, SLICE_BYTES};
 use crate::peer_wire::{self, InterestKey};
-use crate::state::interest::Interest;
+use crate::state::Interest;
 use crate::state::interest::index::{Remote, Subscriber};
 use crate::state::interest::peers::{Peer, Sent};
 use crate::state::router::Routes;

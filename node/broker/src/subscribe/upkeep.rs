@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
+use crate::state::Interest;
 use crate::state::conn::Conn;
-use crate::state::interest::Interest;
-use crate::state::interest::index::{Subscriber, cost_bytes};
+use crate::state::interest::index::Subscriber;
 use crate::state::router::Routes;
+use crate::state::subscription::cost_bytes;
 
 /// The [`cost_bytes`] of one slice: about 500 subscriptions, or a millisecond.
 pub(crate) const SLICE_BYTES: usize = 256 << 10;
@@ -95,7 +96,7 @@ impl Routes {
 
     fn remove_closed(self: &Arc<Self>, interest: &mut Interest, conn: &Arc<Conn>, mut budget: usize) {
         while budget > 0 {
-            let Some(subscription) = interest.subscriptions_of(conn).next().cloned() else {
+            let Some(subscription) = interest.subscriptions_of(conn.id).next().cloned() else {
                 // Cached subscriptions point back to the connection and would keep it alive.
                 return conn.out.lock().replies.clear();
             };

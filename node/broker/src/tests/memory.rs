@@ -93,8 +93,7 @@ async fn remote_interest_counts_against_the_share_for_subscriptions() {
     let admitted = || (0..3000).filter(|n| subscribe(&conn, "a", None, *n)).count();
     assert_eq!(admitted(), RESERVED_SUBSCRIPTIONS);
     broker.peer_down(peer);
-    until("a quarter of 4 MiB is free", || admitted() == (1 << 20) / state::interest::index::cost_bytes(b"a", None))
-        .await;
+    until("a quarter of 4 MiB is free", || admitted() == (1 << 20) / state::subscription::cost_bytes(b"a", None)).await;
     let (total, page) = broker.list_subscriptions(None, None, stats::Paging::default());
     assert!(total > 2000 && (100..500).contains(&page.len()), "a page is bounded too");
 }

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use super::{Conn, ConnHandle};
 use crate::credentials::{Identity, Login};
 use crate::state::router::Router;
+use crate::state::subscription::Subscription;
 
 /// Empty until the client has logged in, and on a node without an auth file.
 #[derive(Default)]
@@ -96,6 +97,10 @@ impl Conn {
         self.access.authorization.lock().responses.as_mut().is_some_and(|granted| granted.take(subject, self.age_ms()))
     }
 
+    pub(crate) fn user(&self) -> String {
+        self.access.authorization.lock().identity.as_ref().map(|identity| identity.user.clone()).unwrap_or_default()
+    }
+
     fn age_ms(&self) -> u64 {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
@@ -113,8 +118,15 @@ impl ConnHandle {
     }
 }
 
-impl Conn {
-    pub(crate) fn user(&self) -> String {
-        self.access.authorization.lock().identity.as_ref().map(|identity| identity.user.clone()).unwrap_or_default()
+impl Subscription<Conn> {
+    /// Whether its user may receive a message that is sent `to` a subject which it matches. A consumer's delivery has
+    /// another `subject` of its own.
+    pub(crate) fn admits(&self, to: &[u8], subject: &[u8]) -> bool {
+        let queue = self.queue.as_deref();
+        !self.is_filtered.load(Ordering::Relaxed)
+            || self.conn.permissions().is_none_or(|permissions| {
+                permissions.subscribe.allows(to, queue)
+                    && (to == subject || !permissions.subscribe.denies(subject, queue))
+            })
     }
 }

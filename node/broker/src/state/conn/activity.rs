@@ -1,5 +1,6 @@
 //! What monitoring records about a connection. It is updated per socket read or write, never per message.
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use headwater_protocol::encode;
@@ -31,6 +32,21 @@ impl Conn {
 
     pub(crate) fn close_reason(&self) -> CloseReason {
         self.activity.lock().close_reason.unwrap_or_default()
+    }
+
+    /// Adds its counts to its account's totals of closed connections.
+    pub(crate) fn retire(&self) {
+        let (retired, out) = (&self.router().inner.retired, self.out.lock());
+        for (total, count) in [
+            (&retired.connections, 1),
+            (&retired.subscriptions, self.total_subscriptions.load(Ordering::Relaxed)),
+            (&retired.out_messages, out.messages),
+            (&retired.out_bytes, out.message_bytes),
+            (&retired.in_messages, self.in_messages.load(Ordering::Relaxed)),
+            (&retired.in_bytes, self.in_bytes.load(Ordering::Relaxed)),
+        ] {
+            total.fetch_add(count, Ordering::Relaxed);
+        }
     }
 
     pub(super) fn note_write(&self, messages: u64) {

@@ -91,7 +91,7 @@ impl ConnHandle {
 
     fn publishes_asynchronously(&self) -> bool {
         let interest = self.0.router().inner.interest.lock();
-        interest.subscriptions_of(&self.0).any(|subscription| is_for_asynchronous_acks(&subscription.filter))
+        interest.subscriptions_of(self.0.id).any(|subscription| is_for_asynchronous_acks(&subscription.filter))
     }
 
     /// Returns when the client awaits no answer, and takes no further publish from it.

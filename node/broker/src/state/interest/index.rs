@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 
 use super::singled_out::SingledOut;
 use super::watch::Watches;
-use crate::state::subscription::Subscription;
+use crate::state::subscription::{Subscription, cost_bytes};
 
 /// A peer's interest as of one sync. A new epoch invalidates all older entries at once; they are removed later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,50 +20,61 @@ pub(crate) struct Remote {
     pub(crate) epoch: u64,
 }
 
+/// `S` is a reference to a subscription.
 #[derive(Clone, Copy)]
-pub(crate) enum Subscriber<'a> {
-    Client(&'a Arc<Subscription>),
+pub(crate) enum Subscriber<S> {
+    Client(S),
     Peer(Remote),
     Stream(StreamId),
 }
 
 /// The plain subscribers of a filter, or the members of one of its queue groups.
-#[derive(Default)]
-pub(crate) struct Group {
-    pub(crate) clients: SortedList<Arc<Subscription>>,
+pub(crate) struct Group<C> {
+    pub(crate) clients: SortedList<Arc<Subscription<C>>>,
     /// Each with the number of its members, which is 1 until the peer says otherwise.
     pub(crate) peers: SmallVec<[(Remote, u32); 1]>,
 }
 
-impl Group {
+impl<C> Default for Group<C> {
+    fn default() -> Self {
+        Self { clients: SortedList::default(), peers: SmallVec::new() }
+    }
+}
+
+impl<C> Group<C> {
     fn is_empty(&self) -> bool {
         self.clients.is_empty() && self.peers.is_empty()
     }
 }
 
 /// All subscribers of one filter.
-#[derive(Default)]
-pub(crate) struct Subscribers {
+pub(crate) struct Subscribers<C> {
     /// Identifies the filter while it has subscribers. Never reused.
     pub(crate) id: u64,
     /// The length of the filter before its first wildcard.
     pub(crate) literal_len: u32,
     pub(crate) streams: Vec<StreamId>,
-    pub(crate) plain: Group,
-    pub(crate) queues: BTreeMap<Box<[u8]>, Box<Group>>,
+    pub(crate) plain: Group<C>,
+    pub(crate) queues: BTreeMap<Box<[u8]>, Box<Group<C>>>,
 }
 
-impl Subscribers {
-    pub(crate) fn group(&self, queue: Option<&[u8]>) -> Option<&Group> {
+impl<C> Default for Subscribers<C> {
+    fn default() -> Self {
+        Self { id: 0, literal_len: 0, streams: Vec::new(), plain: Group::default(), queues: BTreeMap::new() }
+    }
+}
+
+impl<C> Subscribers<C> {
+    pub(crate) fn group(&self, queue: Option<&[u8]>) -> Option<&Group<C>> {
         queue.map_or(Some(&self.plain), |name| self.queues.get(name).map(Box::as_ref))
     }
 
-    pub(crate) fn groups(&self) -> impl Iterator<Item = &Group> {
+    pub(crate) fn groups(&self) -> impl Iterator<Item = &Group<C>> {
         std::iter::once(&self.plain).chain(self.queues.values().map(Box::as_ref))
     }
 
     /// The client subscription that is the filter's only subscriber of any kind.
-    pub(crate) fn sole_client(&self) -> Option<&Arc<Subscription>> {
+    pub(crate) fn sole_client(&self) -> Option<&Arc<Subscription<C>>> {
         let count = self.plain.clients.len() + self.plain.peers.len() + self.queues.len() + self.streams.len();
         self.plain.clients.get(0).filter(|_| count == 1)
     }
@@ -72,7 +83,7 @@ impl Subscribers {
         self.plain.is_empty() && self.queues.is_empty()
     }
 
-    fn group_mut(&mut self, queue: Option<&[u8]>) -> &mut Group {
+    fn group_mut(&mut self, queue: Option<&[u8]>) -> &mut Group<C> {
         match queue {
             None => &mut self.plain,
             Some(name) => self.queues.entry(name.into()).or_default(),
@@ -80,17 +91,8 @@ impl Subscribers {
     }
 }
 
-/// An estimate of the memory that one subscription takes, and so of the work of adding or removing it.
-pub(crate) fn cost_bytes(filter: &[u8], queue: Option<&[u8]>) -> usize {
-    const ENTRY_BYTES: usize = 512;
-    const TRIE_NODE_BYTES: usize = 256;
-    let trie_nodes = if subject::has_wildcards(filter) { subject::tokens(filter).count() } else { 0 };
-    ENTRY_BYTES + 3 * filter.len() + trie_nodes * TRIE_NODE_BYTES + queue.map_or(0, |name| ENTRY_BYTES + 2 * name.len())
-}
-
-#[derive(Default)]
-pub(crate) struct Index {
-    pub(crate) filters: FilterMap<Box<Subscribers>>,
+pub(crate) struct Index<C> {
+    pub(crate) filters: FilterMap<Box<Subscribers<C>>>,
     /// Entries ever added.
     pub(crate) inserted: u64,
     /// The sum of [`cost_bytes`] over all entries.
@@ -101,9 +103,21 @@ pub(crate) struct Index {
     pub(crate) watches: Watches,
 }
 
-impl Index {
+impl<C> Default for Index<C> {
+    fn default() -> Self {
+        let (filters, singled_out, watches) = Default::default();
+        Self { filters, inserted: 0, bytes: 0, api_watchers: 0, singled_out, watches }
+    }
+}
+
+impl<C> Index<C> {
     /// Adds an entry and returns the number of clients in its group; `None` if the filter is invalid.
-    pub(crate) fn insert(&mut self, filter: &[u8], queue: Option<&[u8]>, subscriber: Subscriber<'_>) -> Option<usize> {
+    pub(crate) fn insert(
+        &mut self,
+        filter: &[u8],
+        queue: Option<&[u8]>,
+        subscriber: Subscriber<&Arc<Subscription<C>>>,
+    ) -> Option<usize> {
         self.inserted += 1;
         let new = || {
             let literal = subject::tokens(filter).take_while(|token| !matches!(*token, b"*" | b">"));
@@ -124,7 +138,12 @@ impl Index {
     }
 
     /// Removes an entry that was inserted, and returns the number of clients left in its group.
-    pub(crate) fn remove(&mut self, filter: &[u8], queue: Option<&[u8]>, subscriber: Subscriber<'_>) -> Option<usize> {
+    pub(crate) fn remove(
+        &mut self,
+        filter: &[u8],
+        queue: Option<&[u8]>,
+        subscriber: Subscriber<&Arc<Subscription<C>>>,
+    ) -> Option<usize> {
         let all = self.filters.get_mut(filter)?;
         match subscriber {
             Subscriber::Client(subscription) => {
@@ -152,7 +171,7 @@ impl Index {
     }
 
     /// A queue group that has members.
-    pub(crate) fn queue_mut(&mut self, filter: &[u8], queue: &[u8]) -> Option<&mut Group> {
+    pub(crate) fn queue_mut(&mut self, filter: &[u8], queue: &[u8]) -> Option<&mut Group<C>> {
         self.filters.get_mut(filter)?.queues.get_mut(queue).map(Box::as_mut)
     }
 
@@ -172,7 +191,7 @@ mod tests {
 
     #[test]
     fn inboxes_are_uniform_until_a_filter_tells_their_replies_apart() {
-        let mut index = Index::default();
+        let mut index = Index::<()>::default();
         assert!(index.insert(b"_INBOX.x.*", None, Subscriber::Stream(StreamId::new(1))).is_some());
         assert!(index.insert(b"orders.*.created", None, Subscriber::Stream(StreamId::new(2))).is_some());
         assert!(index.is_uniform_below(b"_INBOX.x."));
@@ -187,7 +206,7 @@ mod tests {
 
     #[test]
     fn api_watchers_are_counted() {
-        let mut index = Index::default();
+        let mut index = Index::<()>::default();
         for filter in [&b">"[..], b"$JS.API.>", b"*.ACK.x"] {
             index.insert(filter, None, Subscriber::Stream(StreamId::new(1)));
         }

@@ -7,22 +7,27 @@ use super::index::Subscribers;
 use crate::state::subscription::Subscription;
 
 /// Valid until the index changes.
-#[derive(Default)]
-pub(crate) struct LastDelivery {
+pub(crate) struct LastDelivery<C> {
     subject: Vec<u8>,
     /// The only subscriber to `subject`, and its filter's id.
-    target: Option<(Arc<Subscription>, u64)>,
+    target: Option<(Arc<Subscription<C>>, u64)>,
 }
 
-impl LastDelivery {
+impl<C> Default for LastDelivery<C> {
+    fn default() -> Self {
+        Self { subject: Vec::new(), target: None }
+    }
+}
+
+impl<C> LastDelivery<C> {
     /// The only subscriber to `subject`, if it is known and no earlier message waits for it.
-    pub(crate) fn get(&self, subject: &[u8], backlog: &Backlog) -> Option<&Arc<Subscription>> {
+    pub(crate) fn get(&self, subject: &[u8], backlog: &Backlog<C>) -> Option<&Arc<Subscription<C>>> {
         let (subscription, filter) = self.target.as_ref()?;
         (self.subject == subject && !backlog.blocks(*filter)).then_some(subscription)
     }
 
     /// `all` belongs to the only filter that matches `subject`.
-    pub(crate) fn set(&mut self, subject: &[u8], all: &Subscribers) {
+    pub(crate) fn set(&mut self, subject: &[u8], all: &Subscribers<C>) {
         if let Some(subscription) = all.sole_client() {
             subject.clone_into(&mut self.subject);
             self.target = Some((Arc::clone(subscription), all.id));

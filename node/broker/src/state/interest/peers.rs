@@ -66,12 +66,12 @@ impl Peers {
     }
 
     /// The peers in `group` that have a link and whose entry is current.
-    pub(crate) fn reachable(&self, group: &Group) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn reachable<C>(&self, group: &Group<C>) -> impl Iterator<Item = NodeId> {
         self.members(group).map(|(node, _)| node)
     }
 
     /// As [`Self::reachable`], with the number of members on each.
-    pub(crate) fn members(&self, group: &Group) -> impl Iterator<Item = (NodeId, usize)> {
+    pub(crate) fn members<C>(&self, group: &Group<C>) -> impl Iterator<Item = (NodeId, usize)> {
         let is_current = |(remote, _): &&(Remote, u32)| {
             self.by_node.get(&remote.node).is_some_and(|peer| peer.is_up && peer.epoch == Some(remote.epoch))
         };
@@ -79,7 +79,7 @@ impl Peers {
     }
 
     /// Whether `group` has a member here or on a reachable peer.
-    pub(crate) fn can_reach(&self, group: &Group) -> bool {
+    pub(crate) fn can_reach<C>(&self, group: &Group<C>) -> bool {
         !group.clients.is_empty() || self.reachable(group).next().is_some()
     }
 
