@@ -1,5 +1,6 @@
-//! The top-level modules of these crates form no cycle. Every `crate::` or `super::` path outside tests counts as a
-//! use, and a name that the crate root imports counts for the module that it comes from.
+//! The modules directly below these roots form no cycle. A root is a crate root or a top-level module. Every `crate::`
+//! or `super::` path outside tests counts as a use, and a name that a root imports counts for the module that it comes
+//! from. A method call names no module, so it does not count.
 
 #![expect(clippy::disallowed_methods, reason = "reads and writes sources, not a store")]
 
@@ -11,14 +12,18 @@ use quote::ToTokens;
 use syn::{Attribute, ImplItem, Item, ItemMod, UseTree};
 
 const BROKER: &str = "node/broker/src/lib.rs";
+const BROKER_STATE: &str = "node/broker/src/state.rs";
 const RAFT: &str = "node/raft/src/lib.rs";
 const OPERATOR: &str = "operator/src/main.rs";
 
-/// Stands for the items that the crate root itself defines. It counts as using every module.
+/// Stands for the items that the root itself defines. It counts as using every module.
 const ROOT: &str = "crate";
 
-/// For each top-level module, the others that it uses.
+/// For each module directly below the root, the others that it uses.
 type Uses = BTreeMap<String, BTreeSet<String>>;
+
+/// The segments of a path from the crate root.
+type ItemPath = Vec<String>;
 
 #[test]
 fn top_level_modules_form_no_cycle() {
@@ -34,6 +39,34 @@ fn each_layer_uses_only_those_that_its_crate_lists_before_it() {
     for root in [BROKER, RAFT].map(in_repository) {
         let offenders = against_the_table(&root);
         assert!(offenders.is_empty(), "{}: {offenders:#?}", root.display());
+    }
+}
+
+/// The header of `state.rs` says why the exception stays. Every other use points down the table, so every cycle has it.
+#[test]
+fn the_state_of_the_broker_is_layered_except_that_a_connection_knows_its_router() {
+    assert_eq!(against_the_table(&in_repository(BROKER_STATE)), ["conn uses router"]);
+}
+
+#[test]
+fn a_cycle_below_a_module_is_found_in_every_spelling() {
+    for (code, found) in [
+        ("use super::y::Y;", "x y x"),
+        ("use crate::a::y::Y;", "x y x"),
+        ("use crate::{b::B, a::{y::Y}};", "x y x"),
+        ("use super::super::a::y::Y;", "x y x"),
+        ("use crate::Exported;", "x y x"),
+        ("use super::Alias;", "crate x crate"),
+        ("use crate::y::Y; use crate::b::y; use crate::B;", ""),
+        ("use super::super::y::Y; use super::{super::b::B};", ""),
+    ] {
+        let tree = tree_of(&[
+            ("lib.rs", "mod a; mod b; mod y; pub use a::y::Y as Exported; pub use b::y::B;"),
+            ("a.rs", "mod x; mod y; type Alias = y::Y;"),
+            ("a/x.rs", code),
+            ("a/y.rs", "use super::x::X;"),
+        ]);
+        assert_eq!(cycle(&uses(&tree.path().join("a.rs"))).unwrap_or_default(), found, "{code}");
     }
 }
 
@@ -79,19 +112,26 @@ fn a_table_that_is_out_of_order_or_out_of_date_is_found() {
 
 /// A crate in which `c` uses `b` and `b` uses `a`, with `code` added to `file`.
 fn sample(docs: &str, file: &str, code: &str) -> tempfile::TempDir {
-    let tree = tempfile::tempdir().unwrap();
     let root = format!("{docs}\nmod a; mod b; mod c; pub use b::{{B, Old as Renamed}}; struct InRoot;");
-    for (name, text) in [
+    let tree = tree_of(&[
         ("lib.rs", root.as_str()),
         ("a.rs", "mod child; #[path = \"elsewhere.rs\"] mod moved;"),
         ("a/child.rs", ""),
         ("elsewhere.rs", ""),
         ("b/mod.rs", "use super::a::A;"),
         ("c.rs", "use crate::b::B;"),
-    ] {
+    ]);
+    let path = tree.path().join(file);
+    std::fs::write(&path, [&std::fs::read_to_string(&path).unwrap(), code].join("\n")).unwrap();
+    tree
+}
+
+fn tree_of(files: &[(&str, &str)]) -> tempfile::TempDir {
+    let tree = tempfile::tempdir().unwrap();
+    for (name, text) in files {
         let path = tree.path().join(name);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-        std::fs::write(path, [text, if name == file { code } else { "" }].join("\n")).unwrap();
+        std::fs::write(path, text).unwrap();
     }
     tree
 }
@@ -139,49 +179,72 @@ fn against_the_table(root: &Path) -> Vec<String> {
 }
 
 fn uses(root: &Path) -> Uses {
-    let (mut named, mut imports) = (Uses::new(), BTreeMap::new());
-    let dir = root.parent().unwrap();
+    let (dir, stem) = (root.parent().unwrap(), root.file_stem().unwrap().to_str().unwrap());
+    let (prefix, below, mut imports) = match stem {
+        "lib" | "main" => (Vec::new(), dir.to_owned(), Vec::new()),
+        _ => (vec![stem.to_owned()], dir.join(stem), imports_of(&dir.join("lib.rs"), &[])),
+    };
+    imports.extend(imports_of(root, &prefix));
+    let mut named = BTreeMap::<String, Vec<ItemPath>>::new();
     for item in items_of(root) {
-        match item {
-            Item::Mod(module) if !is_test(&module.attrs) => {
-                let names = named.entry(module.ident.to_string()).or_default();
-                read_module(module, dir, dir, 1, names);
-            }
-            Item::Use(import) if !is_test(&import.attrs) => read_import(&import.tree, None, &mut imports),
-            _ => {}
+        if let Item::Mod(module) = item
+            && !is_test(&module.attrs)
+        {
+            let paths = named.entry(module.ident.to_string()).or_default();
+            read_module(module, dir, &below, &prefix, paths);
         }
     }
-    let owner = |name: &String| {
-        let module = [Some(name), imports.get(name)].into_iter().flatten().find(|name| named.contains_key(*name));
-        module.map_or(ROOT, String::as_str).to_owned()
+    let module_of =
+        |path: &[String]| path.strip_prefix(&prefix[..])?.first().filter(|name| named.contains_key(*name)).cloned();
+    // `None` for a path that does not lead into the root.
+    let owner = |path: &ItemPath| {
+        let imported = || module_of(&imports.iter().find(|(name, _)| path.starts_with(name))?.1);
+        module_of(path).or_else(imported).or_else(|| path.starts_with(&prefix).then(|| ROOT.to_owned()))
     };
     let mut uses = Uses::from([(ROOT.to_owned(), named.keys().cloned().collect())]);
-    for (module, names) in &named {
-        uses.insert(module.clone(), names.iter().map(owner).filter(|used| used != module).collect());
+    for (module, paths) in &named {
+        uses.insert(module.clone(), paths.iter().filter_map(owner).filter(|used| used != module).collect());
     }
     uses
 }
 
-/// Maps each name that `tree` imports to the first module in its path.
-fn read_import(tree: &UseTree, first: Option<&str>, imports: &mut BTreeMap<String, String>) {
-    let name = match tree {
-        UseTree::Path(path) => {
-            let segment = path.ident.to_string();
-            let own = Some(segment.as_str()).filter(|segment| !["crate", "self"].contains(segment));
-            return read_import(&path.tree, first.or(own), imports);
+/// Each name that `file`, which is the module `at`, imports, and where it comes from.
+fn imports_of(file: &Path, at: &[String]) -> Vec<(ItemPath, ItemPath)> {
+    let mut imports = Vec::new();
+    for item in items_of(file) {
+        if let Item::Use(import) = item
+            && !is_test(&import.attrs)
+        {
+            read_import(&import.tree, at, at, &mut imports);
         }
-        UseTree::Group(group) => return group.items.iter().for_each(|tree| read_import(tree, first, imports)),
-        UseTree::Name(name) => &name.ident,
-        UseTree::Rename(rename) => &rename.rename,
-        UseTree::Glob(_) => return,
-    };
-    imports.extend(first.map(|first| (name.to_string(), first.to_owned())));
+    }
+    imports
 }
 
-/// Collects the names in the crate root that `module` and its children use. `beside` is the directory of the file that
+fn read_import(tree: &UseTree, at: &[String], from: &[String], imports: &mut Vec<(ItemPath, ItemPath)>) {
+    match tree {
+        UseTree::Path(path) => read_import(&path.tree, at, &step(from, &path.ident), imports),
+        UseTree::Group(group) => group.items.iter().for_each(|tree| read_import(tree, at, from, imports)),
+        UseTree::Name(name) if name.ident != "self" => imports.push((step(at, &name.ident), step(from, &name.ident))),
+        UseTree::Rename(name) => imports.push((step(at, &name.rename), step(from, &name.ident))),
+        UseTree::Name(_) | UseTree::Glob(_) => {}
+    }
+}
+
+/// Where one segment of a path leads.
+fn step(from: &[String], segment: &impl ToString) -> ItemPath {
+    match segment.to_string().as_str() {
+        "crate" => Vec::new(),
+        "self" => from.to_vec(),
+        "super" => from[..from.len().saturating_sub(1)].to_vec(),
+        name => [from, &[name.to_owned()]].concat(),
+    }
+}
+
+/// Collects the paths that `module` and its children use. `beside` is the directory of the file that
 /// declares it, and `below` is where its own file is by default.
-fn read_module(module: ItemMod, beside: &Path, below: &Path, depth: usize, names: &mut BTreeSet<String>) {
-    let dir = below.join(module.ident.to_string());
+fn read_module(module: ItemMod, beside: &Path, below: &Path, parent: &[String], paths: &mut Vec<ItemPath>) {
+    let (dir, at) = (below.join(module.ident.to_string()), step(parent, &module.ident));
     let (items, beside, below) = match (module.content, path_attribute(&module.attrs)) {
         (Some((_, items)), _) => (items, dir.clone(), dir),
         (None, Some(path)) => {
@@ -198,42 +261,44 @@ fn read_module(module: ItemMod, beside: &Path, below: &Path, depth: usize, names
         }
         match item {
             _ if is_test(&attributes(&item)) => {}
-            Item::Mod(child) => read_module(child, &beside, &below, depth + 1, names),
-            item => read_tokens(item.into_token_stream(), depth, names),
+            Item::Mod(child) => read_module(child, &beside, &below, &at, paths),
+            item => read_tokens(item.into_token_stream(), &at, paths),
         }
     }
 }
 
 /// Works on tokens, so that paths in the arguments of macros count too.
-fn read_tokens(tokens: TokenStream, depth: usize, names: &mut BTreeSet<String>) {
+fn read_tokens(tokens: TokenStream, at: &[String], paths: &mut Vec<ItemPath>) {
     let tokens: Vec<_> = tokens.into_iter().collect();
-    for (at, token) in tokens.iter().enumerate() {
+    for (index, token) in tokens.iter().enumerate() {
         match token {
-            TokenTree::Group(group) => read_tokens(group.stream(), depth, names),
-            TokenTree::Ident(word) if (word == "crate" || word == "super") && at + 1 < tokens.len() => {
-                follow(&tokens[at..], depth, names);
+            // The rest of a path was read with its start.
+            _ if index >= 2 && is_separator(&tokens[index - 2..]) => {}
+            TokenTree::Group(group) => read_tokens(group.stream(), at, paths),
+            TokenTree::Ident(word) if (word == "crate" || word == "super") && is_separator(&tokens[index + 1..]) => {
+                follow(&tokens[index..], at, paths);
             }
             _ => {}
         }
     }
 }
 
-/// Follows the path or `{...}` group at the start of `tokens`, from a module `depth` levels below the root.
-fn follow(tokens: &[TokenTree], depth: usize, names: &mut BTreeSet<String>) {
+/// Follows the path or `{...}` group at the start of `tokens`.
+fn follow(tokens: &[TokenTree], from: &[String], paths: &mut Vec<ItemPath>) {
     match tokens {
-        [TokenTree::Ident(word), rest @ ..] if word == "crate" || word == "super" => {
-            let depth = if word == "crate" { 0 } else { depth.saturating_sub(1) };
-            follow(if rest.len() > 2 && is_punct(&rest[0], ':') { &rest[2..] } else { rest }, depth, names);
-        }
         [TokenTree::Group(group), ..] if group.delimiter() == Delimiter::Brace => {
             let inner: Vec<_> = group.stream().into_iter().collect();
-            inner.split(|token| is_punct(token, ',')).for_each(|path| follow(path, depth, names));
+            inner.split(|token| is_punct(token, ',')).for_each(|path| follow(path, from, paths));
         }
-        [name, ..] if depth == 0 => {
-            names.insert(name.to_string());
-        }
-        _ => {}
+        [segment, rest @ ..] if is_separator(rest) => follow(&rest[2..], &step(from, segment), paths),
+        [last, ..] => paths.push(step(from, last)),
+        [] => {}
     }
+}
+
+/// Whether `tokens` start with `::`.
+fn is_separator(tokens: &[TokenTree]) -> bool {
+    matches!(tokens, [first, second, ..] if is_punct(first, ':') && is_punct(second, ':'))
 }
 
 fn is_punct(token: &TokenTree, wanted: char) -> bool {
