@@ -41,9 +41,9 @@ pub use details::{add_details, add_subjects};
 pub use details::{add_replays, keep_rejoining};
 #[doc(hidden)]
 pub use floor::cluster_floor_warning;
-#[doc(hidden)]
-pub use loss::acknowledged_losses;
 pub(crate) use loss::has_later_loss;
+#[doc(hidden)]
+pub use loss::{acknowledged_losses, with_empty_start};
 #[doc(hidden)]
 pub use overrides::{note_owners_pause, note_partial_pause};
 pub(crate) use warnings::raised;

@@ -157,7 +157,8 @@ impl Observation {
         plan: &Plan,
         previous: Option<&StreamStatus>,
     ) -> StreamStatus {
-        let mut computed = status::report(desired, observed, plan, previous, now());
+        let renewed = status::with_empty_start(desired, observed, &self.creation_times(desired), previous);
+        let mut computed = status::report(desired, renewed.as_ref().unwrap_or(observed), plan, previous, now());
         status::add_details(&mut computed, |node| {
             let (answer, details) = self.answers.iter().zip(&self.details).find(|(a, _)| node_name(a) == node)?;
             let group = answer.report.as_ref().ok()?.stream(&desired.account, &desired.name)?;

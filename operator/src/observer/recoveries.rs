@@ -36,6 +36,12 @@ impl Observation {
         status::keep_rejoining(computed, previous, |node| on(node).is_some());
     }
 
+    /// When the running replicas of an in-memory stream say that it was created.
+    pub(super) fn creation_times(&self, stream: &Desired) -> Vec<String> {
+        let replicas = self.replicas_of(stream).into_iter();
+        replicas.filter_map(|(_, details, group)| Some(details.replays.get(&group)?.created?.to_string())).collect()
+    }
+
     /// `reported` says how much of a node's history has had its events.
     pub(crate) fn recovery_gaps(&self, stream: &Desired, reported: impl Fn(&str) -> Reported) -> Vec<Gap<'_>> {
         let gaps = self.replicas_of(stream).into_iter().filter_map(|(answer, details, group)| {

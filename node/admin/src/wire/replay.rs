@@ -22,6 +22,10 @@ pub struct ReplayDetails {
     /// When the recovery before `last_recovery` started. A reader that knows that one has missed none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous_recovery_at: Option<ApiTime>,
+    /// When a stream that lives in memory was created or last started empty. The catalog does not learn that of a
+    /// single replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created: Option<ApiTime>,
 }
 
 /// The [`ReplayDetails`] of one node's replicas, by group id.

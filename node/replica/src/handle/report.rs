@@ -9,6 +9,7 @@ use headwater_admin::wire::replay::{Replay, ReplayDetails};
 use headwater_core::ids::{Generation, LogIndex, RaftNodeId};
 use headwater_core::recovery::Phase;
 use headwater_core::watermark::Watermarks;
+use headwater_protocol::rfc3339::ApiTime;
 use headwater_raft::{GroupState, Role};
 use tokio::time::Instant;
 
@@ -93,7 +94,8 @@ impl Replica {
             });
             let replay = Replay::new(flush.replay_bytes(), flush.max_replay_bytes, rate);
             let replay = Some(if machine.is_in_memory { Replay::IN_MEMORY } else { replay });
-            ReplayDetails { replay, progress, previous_recovery_at }
+            let created = machine.is_in_memory.then(|| ApiTime::from_ns(machine.state().created().get()));
+            ReplayDetails { replay, progress, previous_recovery_at, created }
         })
     }
 

@@ -4,9 +4,11 @@
 //! losses, but not for damage, whose acceptance drops messages. That a whole stream was replaced or emptied shows only
 //! in its creation time. So the condition itself records that, until it is acknowledged.
 
-use headwater_admin::config::{RestoredFrom, restored_from};
+use headwater_admin::config::{RestoredFrom, is_in_memory, restored_from};
 use headwater_crds::conditions::find;
-use headwater_crds::{ACKNOWLEDGE_LOSS_ANNOTATION, Condition, ConditionType, Reason, ReplicaRole, UpdatePolicy};
+use headwater_crds::{
+    ACKNOWLEDGE_LOSS_ANNOTATION, Condition, ConditionType, Reason, ReplicaRole, StreamStatus, UpdatePolicy,
+};
 use jiff::Timestamp;
 
 use super::{Report, YES};
@@ -144,6 +146,25 @@ pub fn acknowledged_losses(desired: &Desired, observed: &Observed) -> Vec<(Strin
         Some((replica.node.clone(), since.to_owned()))
     };
     observed.replicas.iter().filter_map(newest).collect()
+}
+
+/// The observation with the time at which an in-memory stream last started empty, if that is later than the catalog
+/// says. `reported` are the creation times from its running replicas. While none runs, the status remembers it.
+pub fn with_empty_start(
+    desired: &Desired,
+    observed: &Observed,
+    reported: &[String],
+    previous: Option<&StreamStatus>,
+) -> Option<Observed> {
+    let StreamView::Present(server) = &observed.stream else { return None };
+    let previous = previous.filter(|_| is_in_memory(&server.config) && desired.manages(server));
+    let applied = previous.and_then(|status| status.last_applied.as_ref()?.created.as_deref());
+    let advised = previous.and_then(|status| find(&status.conditions, ConditionType::DataLost));
+    let advised = advised.filter(|old| old.reason == STREAM_EMPTIED).and_then(advised_value);
+    let times = reported.iter().map(String::as_str).chain(applied).chain(advised);
+    let latest = times.max_by_key(|time| parse(time)).filter(|latest| parse(latest) > parse(&server.created))?;
+    let stream = StreamView::Present(ServerStream { created: latest.to_owned(), ..server.clone() });
+    Some(Observed { stream, ..observed.clone() })
 }
 
 /// An acceptance hides the loss from every user of the stream.

@@ -100,6 +100,23 @@ fn each_empty_start_is_written_at_once_and_gets_one_event() {
 }
 
 #[test]
+fn an_empty_start_that_only_the_replica_knows_is_reported_once_and_outlasts_its_silence() {
+    let (world, desired) = (world("true"), desired_state(SPEC));
+    let mut before = report(&world, None);
+    let (first, second) = (Some("2026-02-02T00:00:00Z"), Some("2026-02-03T00:00:00Z"));
+    for (reported, latest, events) in [(first, first, 1), (None, first, 0), (first, first, 0), (second, second, 1)] {
+        let reported: Vec<String> = reported.into_iter().map(str::to_owned).collect();
+        let observed = status::with_empty_start(&desired, &world.observe(), &reported, Some(&before)).unwrap();
+        let planned = plan(&desired, &observed, world.now());
+        let after = status::report(&desired, &observed, &planned, Some(&before), world.now());
+        let lost = find(&after.conditions, ConditionType::DataLost).unwrap();
+        assert!(lost.reason == "StreamEmptied" && lost.message.ends_with(latest.unwrap()), "{lost:?}");
+        assert_eq!(between(&before, &after).iter().filter(|(reason, _)| *reason == Reason::DataLost).count(), events);
+        before = after;
+    }
+}
+
+#[test]
 fn a_stream_that_its_object_has_created_again_was_not_emptied_by_a_restart() {
     let mut world = world("true");
     let before = report(&world, None);

@@ -30,6 +30,10 @@ impl Pass<'_> {
             Box::pin(self.report_emptied(&before, None)).await;
         }
         let pods = self.list_pods().await?;
+        if pods.is_empty() {
+            // The new status triggers the streams' reconciles, which must not use a poll from before the stop.
+            self.context.observer.poll_now(self.cluster).await;
+        }
         let computed = stop::status(self.cluster, &pods, now());
         let next = Next::new(outcome(&computed), if pods.is_empty() { IDLE_POLL } else { ACTIVE_POLL });
         self.write_status(computed, false).await?;
