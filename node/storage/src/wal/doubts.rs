@@ -5,8 +5,7 @@
 //! destroys the evidence, so the doubts are first saved in a file.
 //!
 //! This module only remembers. `node/raft/src/doubt.rs` keeps a member in doubt from voting twice in a term, or for a
-//! log that lacks what it may have acknowledged, until it has recovered that (I-8, ADR 46). The node's unclean boots,
-//! `recovery::Doubts`, are unrelated.
+//! log that lacks what it may have acknowledged, until it has recovered that (I-8, ADR 46).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -44,7 +43,7 @@ pub(crate) fn decode(path: &Path, bytes: &[u8]) -> Result<ByGroup, FileError> {
 }
 
 #[derive(Default)]
-pub(crate) struct Doubts {
+pub(crate) struct GroupsInDoubt {
     /// The groups that are in doubt.
     open: Mutex<ByGroup>,
     /// The content of [`FILE`]. Held across a write.
@@ -53,7 +52,7 @@ pub(crate) struct Doubts {
     end: Option<LogEnd>,
 }
 
-impl Doubts {
+impl GroupsInDoubt {
     /// Loads the saved doubts and adds those that the scan found. Durable on return. If the file is corrupt, every
     /// group is in doubt.
     pub(super) fn open(&mut self, disk: &dyn Disk, dir: &Path, found: &FoundLog) -> Result<(), WalError> {

@@ -17,7 +17,7 @@ use headwater_core::hash::mix64;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::direct::{self, Written};
-use super::doubts::Doubts;
+use super::doubts::GroupsInDoubt;
 use super::failure::WalFailure;
 use super::index::{Lsn, Place};
 use super::links::Unsynced;
@@ -72,7 +72,7 @@ pub(crate) struct Shared {
     /// The fsync that the keeper's current step needs next.
     pub(super) keeper_sync: Mutex<Option<KeeperSync>>,
     pub(crate) salts: Salts,
-    pub(crate) doubts: Doubts,
+    pub(crate) doubts: GroupsInDoubt,
 }
 
 /// Generates a new salt for each use of a segment file. A salt is a random number that each record repeats, so stale
@@ -137,7 +137,7 @@ impl Shared {
             begun_sync: Mutex::default(),
             keeper_sync: Mutex::default(),
             salts: Salts::new(seed),
-            doubts: Doubts::default(),
+            doubts: GroupsInDoubt::default(),
         }
     }
 
