@@ -5,8 +5,13 @@
 //! reference valid for as long as a crash can leave it live:
 //!
 //! 1. The payload is written before its reference, and a sync covers it before the segment (`references.rs`).
-//! 2. The WAL has its own name for the file (`link.rs`), so deleting the block does not delete the payload.
-//! 3. Before the store truncates a block or puts other bytes there, it *recalls* the payloads (`recall.rs`).
+//! 2. The WAL has its own hard *link* to the file (`link.rs`), so deleting the block does not delete the payload.
+//! 3. Before the store truncates a block or puts other bytes there, it *recalls* the payloads: the WAL copies them into
+//!    ordinary records (`recall.rs`).
+//!
+//! The file of a new block begins under the WAL's name, and a flush job adds the store's ([`Lease::link_to`]). An
+//! existing block takes payloads only once a job has added the WAL's ([`Lease::link_from`]). The link is then *shared*.
+//! The keeper thread (`keeper.rs`) removes it when neither a lease nor a live reference needs it.
 //!
 //! A payload that cannot be written to its block goes into its record, like any other.
 
@@ -46,7 +51,7 @@ pub(crate) struct Target {
     pub(crate) is_uncached: bool,
 }
 
-/// A [`Target`] in the queue, which does not keep the lease.
+/// A [`Target`] in the writer's queue. It does not keep the lease, whose drop takes the lock that guards the queue.
 pub(crate) struct Destination {
     link: Arc<Link>,
     offset: u32,
@@ -79,7 +84,7 @@ impl Drop for Sideloader {
 
 impl Sideloader {
     /// With a `header`, the block has no file yet. Otherwise the lease is not open before [`Lease::link_from`].
-    /// A new block that `may_fill` is a spare block, if one is ready.
+    /// A new block that `may_fill` up gets a preallocated file (`spare_blocks.rs`), if one is ready.
     pub(crate) fn lease(
         &self,
         owner: (GroupId, StreamId, BlockNumber),
@@ -145,6 +150,7 @@ impl Lease {
         self.settle(first_found(names, |from| self.link.link_from(disk, from)));
     }
 
+    /// Whether linking worked. A failure closes the link, and ends sideloading if the file system has no hard links.
     fn settle(&self, linked: io::Result<()>) -> bool {
         use io::ErrorKind::{CrossesDevices, PermissionDenied, Unsupported};
         let Err(error) = linked else { return true };
@@ -231,7 +237,8 @@ impl State {
 
 impl Shared {
     /// Whether sideloading has to wait for a sync. Ordinary records wait once two segments are unsynced (`roll.rs`),
-    /// which limits how far a slow device falls behind. So do these, unless the groups' sync interval allows more.
+    /// which limits how far a slow device falls behind. Sideloaded payloads wait at as many bytes, but not before the
+    /// deadline of the groups that sync on an interval.
     pub(super) fn is_sync_overdue(&self, state: &State) -> bool {
         state.links.unsynced_bytes + state.links.syncing_bytes >= 2 * self.options.segment_bytes
             && !self.inline.load(Ordering::Relaxed)
@@ -300,7 +307,8 @@ impl Shared {
         true
     }
 
-    /// The keeper looks for links whose block was deleted, once a tick. Returns whether it did.
+    /// The keeper looks for *orphans*, once a tick: links whose block was deleted, so that only a purge of the log
+    /// frees their space. Returns whether it looked.
     pub(super) fn orphan_step(&self) -> bool {
         let mut state = self.state.lock();
         if !std::mem::take(&mut state.links.is_check_due) {

@@ -6,11 +6,13 @@
 //! later, and it and all that follow may have been acknowledged. `doubts.rs` records the groups that this affects.
 //!
 //! Which case applies is inferred from the bytes. An interrupted write leaves whole sectors as they were: zeros, or
-//! stale bytes in a recycled file. A record counts as complete if one small change explains its checksum, or if none of
-//! its sectors can be such a leftover. Corruption that looks like a leftover goes undetected here. The scan still
-//! catches it if a later record proves that it was fsynced, or if valid records follow and the page cache survived.
+//! stale bytes in a recycled file. A record counts as complete if one changed byte explains its checksum (`repaired`),
+//! or if none of its sectors can be such a leftover (`is_torn`). Corruption that looks like a leftover goes undetected
+//! here. The scan (`scan.rs`) still catches it if a later record proves that it was fsynced, or if valid records follow
+//! and the page cache survived.
 //!
-//! The *salt* is a random number in every record header, which differs for each use of a segment file.
+//! The *salt* is a random number in every record header, which differs for each use of a segment file. The
+//! byte offsets below are those of the header's fields in `record.rs`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -38,9 +40,11 @@ pub(super) struct Cut {
     pub(super) end: u64,
 }
 
+/// Examines one segment. Every `at` is an offset in its file.
 pub(super) struct Tail<'a, 'f> {
     window: &'a mut Window<'f>,
     salt: u64,
+    /// The segment's header says that the file is recycled. If not, stale bytes may still show that it is.
     is_known_recycled: bool,
     /// The last entry of each known group, as of the record that is being examined.
     ends: BTreeMap<GroupId, Option<LogPosition>>,
@@ -68,8 +72,8 @@ impl<'a, 'f> Tail<'a, 'f> {
         self.add_doubts(at, None, &mut doubts).map(|end| Cut { doubts, end })
     }
 
-    /// Adds what each group may lose if this whole segment is deleted, whose valid records end at `end`. Returns
-    /// [`Cut::end`].
+    /// Adds what each group may lose if this whole segment is deleted because an earlier one is truncated. Its valid
+    /// records end at `end`. Returns [`Cut::end`].
     pub(super) fn add_segment(
         mut self,
         end: u64,
@@ -194,7 +198,7 @@ impl<'a, 'f> Tail<'a, 'f> {
     /// Whether an interrupted write, or no write at all, can have left what is at `at`.
     fn is_torn(&mut self, at: u64, synced: u64, last_stop: LastStop) -> io::Result<bool> {
         let Some(header) = self.read(at, HEADER_LEN)? else { return Ok(true) };
-        // The record's own `synced` field is more recent than those of the preceding records.
+        // `claimed` is the record's own `synced` field, which is more recent than those of the preceding records.
         let (lacks_len, claimed) = (is_blank(&header[..CHECKED_FROM]), u64::from(u32_at(header, 12)) * 8);
         if lacks_len || !(self.has_salt(at)? || self.next_entry(at)?.is_some()) {
             return Ok(true);
@@ -277,6 +281,7 @@ fn repair(mut record: Vec<u8>, offset: u64, salt: u64) -> Option<Vec<u8>> {
     }
     let computed = crc32c_append(crc32c(&salt.to_le_bytes()), &record[CHECKED_FROM..]);
     let syndrome = u32_at(&record, 4) ^ computed;
+    // If the two checksums differ in a single byte, the stored checksum is what has changed.
     if syndrome.to_le_bytes().iter().filter(|byte| **byte != 0).count() == 1 {
         record[4..8].copy_from_slice(&computed.to_le_bytes());
     } else {
