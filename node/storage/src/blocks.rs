@@ -16,22 +16,25 @@
 //! from the WAL. An R1 stream ([`StoreLog::Own`]) has one replica and no log other than its blocks, so it replays the
 //! frames that it finds beyond the checkpoint.
 //!
+//! The store itself has the list of blocks and the index. The state of its writes is in `blocks/pipeline.rs`, and that
+//! of its reads in `blocks/read_state.rs`. Neither knows the other.
+//!
 //! `blocks/flush.rs` issues jobs, `blocks/job.rs` has the order of their writes, `blocks/open.rs` the recovery, and
 //! `blocks/reclaim.rs` frees space. The old blocks of a long history are not in the in-memory index (`blocks/cold.rs`).
 //! The WAL may write a busy stream's frames to its blocks before they are pushed (`blocks/sideload.rs`).
 //! A *tick* is a second on the node's coarse clock, [`Resources::tick`].
 
-use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::cell::OnceCell;
+use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use headwater_core::frame::{Frame, FrameKind};
-use headwater_core::ids::{LogIndex, StreamId, StreamSeq, Timestamp};
+use headwater_core::ids::{LogIndex, StreamId, StreamSeq};
 use headwater_core::memory::Pool;
 use headwater_core::replica::ack_gate::Need;
-use headwater_core::stream::{BlockIndex, FrameEntry, FrameMessages};
+use headwater_core::stream::{FrameEntry, FrameMessages};
 
 pub mod bulk;
 mod cache;
@@ -50,7 +53,9 @@ mod later_frames;
 mod layout;
 mod loads;
 mod open;
+mod pipeline;
 mod read;
+mod read_state;
 mod reader;
 mod reclaim;
 mod remove;
@@ -60,7 +65,7 @@ mod salvage;
 mod scans;
 mod scrub;
 mod sideload;
-pub(crate) mod summaries;
+pub(crate) mod spans;
 mod summary;
 mod tail;
 #[cfg(test)]
@@ -87,32 +92,25 @@ pub use scrub::{Pace, Scrubbed, check_block, scrub_block};
 pub use sideload::{recall_beyond, truncate_beyond};
 
 use self::closed::ClosedBlocks;
-use self::damage::Hole;
 use self::erasure::Erasure;
-use self::flush::JobEnd;
 use self::format::HEADER_PAGE;
 use self::front::Front;
 use self::indexer::Indexer;
-use self::job::SyncMark;
-use self::reader::Loaded;
+use self::pipeline::{Pending, Pipeline};
+use self::read_state::ReadState;
 use self::reclaim::Usage;
 pub use self::rewrite::{Replaced, Rewritten};
-use self::roll::DeferredRolls;
-use self::scans::Scans;
 use self::sideload::Sideloading;
-use self::summaries::Groups;
+use self::spans::SpanTracker;
 use self::summary::Summary;
 use crate::checkpoint::{BlockExtent, BlockNumber};
 use crate::disk::Disk;
 use crate::envelope::FileError;
-use crate::resources::{FilePermit, IDLE_TICKS, Resources};
-use crate::wal::{LastStop, Lease};
+use crate::resources::Resources;
+use crate::wal::LastStop;
 
 /// Bytes read at once from a block.
 const READ_AHEAD_BYTES: usize = 256 << 10;
-/// For each byte that is read, this many are written through the page cache, up to a limit.
-const CACHED_PER_READ_BYTE: u64 = 16;
-const CACHED_BYTES_MAX: u64 = 256 << 20;
 /// An idle store leaves less than this unwritten.
 const IDLE_DIRTY_BYTES_MAX: u64 = 16 << 10;
 
@@ -253,13 +251,6 @@ impl Block {
     }
 }
 
-struct Pending {
-    place: FramePlace,
-    frame: Frame,
-    /// Set if the WAL was asked to write the frame.
-    lease: Option<Arc<Lease>>,
-}
-
 /// One stream's blocks. See the [module documentation](self).
 pub struct StreamStore {
     disk: Arc<dyn Disk>,
@@ -283,61 +274,19 @@ pub struct StreamStore {
     /// Whether a block may be cold. Most streams are spared the search for one.
     has_cold_blocks: bool,
     closed: Arc<ClosedBlocks>,
-    groups: Groups,
-    pending: VecDeque<Pending>,
-    dirty_bytes: u64,
+    spans: SpanTracker,
+    pipeline: Pipeline,
     sideloading: Sideloading,
     /// How durable the stream's acknowledgements need its frames to be.
     ack_need: Need,
-    /// The job that has not yet reported that its frames are written. No other job starts meanwhile.
-    writing: Option<JobEnd>,
-    /// The job that has reported its write, but not yet its sync. Only jobs that never sync start meanwhile, because of
-    /// two concurrent fsyncs on one descriptor only one would see an error (I-6).
-    syncing: Option<JobEnd>,
-    rolls: DeferredRolls,
-    /// A job has not yet reported its checkpoint. Jobs without a checkpoint may run meanwhile.
-    checkpointing: bool,
-    accepted: Option<LogIndex>,
-    stored: Option<LogIndex>,
-    synced: Option<LogIndex>,
-    persisted: Option<LogIndex>,
-    /// The next *sync mark* to write: the synced length of the newest block. An R1 stream records it in the block's
-    /// header, so that recovery can tell corruption from a torn tail.
-    mark: Option<SyncMark>,
-    write_file: Option<OpenBlock>,
-    /// The permit to keep `write_file` open. Without one, each job syncs and closes the newest block's file.
-    write_permit: Option<FilePermit>,
-    /// Whether `write_file` has writes that no fsync covers, counting the one of `syncing`.
-    has_unsynced_writes: bool,
-    /// The node's tick at the last job.
-    flushed_at: u64,
     /// The node's tick at the last [`StreamStore::release_idle`].
     released_at: u64,
-    failure: Option<FlushError>,
     reader: Arc<Reader>,
-    /// The frame or single record used last, which is found again without a search or a lock.
-    current: RefCell<Option<Loaded>>,
-    scans: RefCell<Scans>,
+    read_state: ReadState,
     front: Front,
-    /// How many more bytes are written through the page cache, because messages have been read recently.
-    cached_bytes: Cell<u64>,
-    /// The count of finished pool reads at the first cache miss that has no [`PendingRead`] yet.
-    missed_after: Cell<Option<u64>>,
-    /// Debug builds only: the start and end of the frames that `is_ready` was asked about.
-    announced: RefCell<BTreeMap<StreamSeq, u64>>,
     /// Whether any block's summary has ever had an *outline*, the subject, lengths and checksum of a message. Most
     /// streams are spared the search for one.
     has_large_messages: bool,
-    damage: RefCell<Option<FileError>>,
-    /// The last frame that was found to be corrupt.
-    hole: RefCell<Option<Hole>>,
-    /// The message whose read has just failed for a reason that may pass.
-    failed_for_now: Cell<Option<StreamSeq>>,
-    /// The time of the first message, if that is so large that no `STREAM.INFO` should read it again.
-    first_time: Cell<Option<(StreamSeq, Timestamp)>>,
-    /// The index of the block with that frame, which still describes the unreadable messages. One that could not be
-    /// loaded is tried again after a tick.
-    outlines: RefCell<Option<(BlockNumber, Option<BlockIndex>)>>,
 }
 
 impl StreamStore {
@@ -360,39 +309,15 @@ impl StreamStore {
             next_block: BlockNumber::FIRST,
             frames: VecDeque::new(),
             has_cold_blocks: false,
-            groups: Groups::default(),
-            pending: VecDeque::new(),
-            dirty_bytes: 0,
+            spans: SpanTracker::default(),
+            pipeline: Pipeline::default(),
             sideloading: Sideloading::default(),
             ack_need: Need::StoreSynced,
-            writing: None,
-            syncing: None,
-            rolls: DeferredRolls::default(),
-            checkpointing: false,
-            accepted: None,
-            stored: None,
-            synced: None,
-            persisted: None,
-            mark: None,
-            write_file: None,
-            write_permit: None,
-            has_unsynced_writes: false,
-            flushed_at: 0,
             released_at: 0,
-            failure: None,
             reader,
-            current: RefCell::default(),
-            scans: RefCell::default(),
+            read_state: ReadState::default(),
             front: Front::default(),
-            cached_bytes: Cell::new(0),
-            missed_after: Cell::new(None),
-            announced: RefCell::default(),
             has_large_messages: false,
-            damage: RefCell::new(None),
-            hole: RefCell::new(None),
-            failed_for_now: Cell::new(None),
-            first_time: Cell::new(None),
-            outlines: RefCell::new(None),
         }
     }
 
@@ -401,8 +326,8 @@ impl StreamStore {
         let (disk, dir) = (Arc::clone(&self.disk), self.blocks_dir.clone());
         self.reader = Reader::new(disk, dir, self.options.cache_bytes_max, Arc::clone(resources));
         self.closed = self.closed.with_reader(&self.reader);
-        self.flushed_at = resources.now();
-        self.current.take();
+        self.pipeline.flushed_at = resources.now();
+        self.read_state.current.take();
     }
 
     /// Releases the buffers and the file that the store is not using. Acts once per [`Resources::tick`].
@@ -411,9 +336,7 @@ impl StreamStore {
         if std::mem::replace(&mut self.released_at, now) == now {
             return;
         }
-        self.current.take();
-        self.hole.get_mut().take_if(|hole| !hole.intact.is_empty());
-        self.outlines.get_mut().take_if(|(_, index)| index.is_none());
+        self.read_state.tick();
         self.reader.loads.lock().expire(now);
         self.closed.tick(now);
         self.tick_sideloading(now);
@@ -422,14 +345,8 @@ impl StreamStore {
         for block in self.blocks.iter_mut().rev().take_while(|block| !block.indexed) {
             block.indexer.take_if(|indexer| is_idle || indexer.is_overdue());
         }
-        if !is_idle {
-            return;
-        }
-        self.pending.shrink_to(2 * self.pending.len());
-        // Keep the file open until it is synced: the kernel may forget a writeback error of a file that nobody has
-        // open, and a later sync would then succeed without the data (I-6).
-        if !self.has_unsynced_writes {
-            (self.write_file, self.write_permit) = (None, None);
+        if is_idle {
+            self.pipeline.release();
         }
     }
 
@@ -437,18 +354,18 @@ impl StreamStore {
     /// free preallocated disk space.
     #[must_use]
     pub fn wants_idle_write(&self) -> bool {
-        let held_bytes = self.dirty_bytes + (self.pending.len() * size_of::<Pending>()) as u64;
+        let held_bytes = self.pipeline.dirty_bytes + (self.pipeline.pending.len() * size_of::<Pending>()) as u64;
         (self.is_idle() && held_bytes >= IDLE_DIRTY_BYTES_MAX) || self.is_trim_due()
     }
 
     /// Whether a [`FlushWant::Sync`] job would let an idle store close its file, while descriptors are scarce.
     #[must_use]
     pub fn wants_idle_sync(&self) -> bool {
-        self.is_idle() && self.has_unsynced_writes && self.reader.resources.files.are_permits_scarce()
+        self.is_idle() && self.pipeline.has_unsynced_writes && self.reader.resources.files.are_permits_scarce()
     }
 
     fn is_idle(&self) -> bool {
-        self.writing.is_none() && self.syncing.is_none() && self.released_at >= self.flushed_at + IDLE_TICKS
+        self.pipeline.is_idle(self.released_at)
     }
 
     /// The stream.
@@ -460,34 +377,26 @@ impl StreamStore {
     /// Accepts the frame of operation `index`, which must be later than any pushed or advanced before. A replicated
     /// stream does not store frames without messages.
     pub fn push(&mut self, index: LogIndex, frame: Frame) {
-        assert!(self.accepted.is_none_or(|accepted| accepted < index), "operation {index} after {:?}", self.accepted);
-        self.accepted = Some(index);
+        let is_later = self.pipeline.accept(index);
+        assert!(is_later, "operation {index} after {:?}", self.pipeline.accepted);
         let header = frame.header();
         if self.options.log == StoreLog::Wal && header.kind != FrameKind::Messages {
             self.confirm(index, None);
-            return self.settle();
+            return self.pipeline.settle();
         }
         let place = self.end().next_place(header.len);
         let lease = self.confirm(index, Some((&frame, place)));
         self.extend(place, header.len.into());
         self.index(place, &frame);
-        self.pending.push_back(Pending { place, frame, lease });
+        self.pipeline.push(Pending { place, frame, lease });
     }
 
     /// Accepts operation `index`, which has nothing to store: an entry without effect, or one of Raft's own.
     pub fn advance(&mut self, index: LogIndex) {
-        if self.accepted.is_none_or(|accepted| accepted < index) {
-            self.accepted = Some(index);
+        if self.pipeline.accept(index) {
             self.confirm(index, None);
         }
-        self.settle();
-    }
-
-    /// Operations without bytes are stored as soon as everything before them is.
-    fn settle(&mut self) {
-        if self.pending.is_empty() && self.writing.is_none() {
-            self.stored = self.accepted;
-        }
+        self.pipeline.settle();
     }
 
     /// Adds a frame's bytes at `place`, which is at the end of the newest block or begins the next.
@@ -500,7 +409,6 @@ impl StreamStore {
             block.indexer = Some(Indexer::new(self.stream, block.number.get(), &self.reader.resources));
         }
         block.len += len;
-        self.dirty_bytes += len;
     }
 
     fn add_block(&mut self, number: BlockNumber, len: u64, written: u64) {
@@ -542,31 +450,31 @@ impl StreamStore {
     /// The last operation that was pushed or advanced.
     #[must_use]
     pub fn accepted(&self) -> Option<LogIndex> {
-        self.accepted
+        self.pipeline.accepted
     }
 
     /// The operation up to which all frames are written.
     #[must_use]
     pub fn stored(&self) -> Option<LogIndex> {
-        self.stored
+        self.pipeline.stored
     }
 
     /// The operation up to which all frames are synced. Only jobs that sync advance it.
     #[must_use]
     pub fn synced(&self) -> Option<LogIndex> {
-        self.synced
+        self.pipeline.synced
     }
 
     /// Last operation covered by a checkpoint.
     #[must_use]
     pub fn persisted(&self) -> Option<LogIndex> {
-        self.persisted
+        self.pipeline.persisted
     }
 
     /// Bytes pushed and not yet stored.
     #[must_use]
     pub fn dirty_bytes(&self) -> u64 {
-        self.dirty_bytes
+        self.pipeline.dirty_bytes
     }
 
     /// The size of the block files that a snapshot would copy. It takes one step for each block.
@@ -579,12 +487,12 @@ impl StreamStore {
     /// The failure that stopped the store, if there was one. The store issues no more jobs, and has to be reopened.
     #[must_use]
     pub fn failure(&self) -> Option<&FlushError> {
-        self.failure.as_ref()
+        self.pipeline.failure.as_ref()
     }
 
     /// Takes the first error that opening or reading has found since the last call.
     pub fn take_damage(&self) -> Option<FileError> {
-        self.damage.borrow_mut().take().or_else(|| self.closed.take_damage())
+        self.read_state.take_damage().or_else(|| self.closed.take_damage())
     }
 
     /// Reads from block files so far, for metrics.

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use crate::arrivals::ARRIVALS_FILE;
 use crate::blocks::format as block_format;
-use crate::blocks::summaries::Group;
+use crate::blocks::spans::Span;
 use crate::checkpoint::{CHECKPOINT_FILE, Checkpoint};
 use crate::disk::{Disk, read_file};
 use crate::failure_note::FAILURE_NOTE_FILE;
@@ -146,7 +146,7 @@ impl Kind {
             None if block_format::parse_name(name).is_some() => return Some(Self::Block),
             None if block_format::parse_temporary_name(name).is_some() => return Some(Self::NewBlock),
             None if block_format::parse_index_name(name).is_some() => return Some(Self::BlockIndex),
-            None if Group::of_name(name).is_some() => return Some(Self::BlockSummary),
+            None if Span::of_name(name).is_some() => return Some(Self::BlockSummary),
             None => {}
         }
         match name {

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 
 use super::loads::Target;
 use super::reader::Reader;
-use super::summaries::{self, Group};
+use super::spans::Span;
 use super::summary::Summary;
 use super::{FramePlace, StoreLog, StoreOptions, index};
 use crate::checkpoint::{BlockExtent, BlockNumber};
@@ -51,7 +51,7 @@ pub(super) struct LoadedIndex {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Key {
     Index(BlockExtent),
-    Summary(Group),
+    Summary(Span),
 }
 
 impl Key {
@@ -59,7 +59,7 @@ impl Key {
     fn target(self) -> Target {
         let place = match self {
             Self::Index(extent) => FramePlace { block: extent.block, offset: 0 },
-            Self::Summary(group) => FramePlace { block: group.first_block(), offset: 1 },
+            Self::Summary(span) => FramePlace { block: span.first_block(), offset: 1 },
         };
         Target { place, nth: None }
     }
@@ -84,7 +84,7 @@ struct State {
     /// Ascending.
     listed: Vec<Listed>,
     /// The range and the number of live messages of each summary file.
-    summarized: BTreeMap<Group, (RangeInclusive<StreamSeq>, u64)>,
+    summarized: BTreeMap<Span, (RangeInclusive<StreamSeq>, u64)>,
     /// The most recently used last.
     cache: VecDeque<Cached>,
     /// The latest loads of the pool, with their ticks.
@@ -171,18 +171,18 @@ impl ClosedBlocks {
         Some(state.listed[state.position_of(seq)?].clone())
     }
 
-    /// The group's file holds this summary.
-    pub(super) fn summarized(&self, group: Group, summary: &BlockSummary) {
+    /// The span's file holds this summary.
+    pub(super) fn summarized(&self, span: Span, summary: &BlockSummary) {
         let mut state = self.state.lock();
-        state.cache.retain(|entry| entry.key != Key::Summary(group));
-        state.summarized.extend(summary.seqs().map(|seqs| (group, (seqs, summary.messages()))));
+        state.cache.retain(|entry| entry.key != Key::Summary(span));
+        state.summarized.extend(summary.seqs().map(|seqs| (span, (seqs, summary.messages()))));
     }
 
     /// Forgets these blocks, given in ascending order, and the summaries that cover them.
     pub(super) fn forget(&self, gone: &[BlockNumber]) {
         let mut state = self.state.lock();
         for block in gone {
-            state.summarized.remove(&Group::of(*block));
+            state.summarized.remove(&Span::of(*block));
         }
         let is_gone = |extent: &BlockExtent| gone.binary_search(&extent.block).is_ok();
         state.cache.retain(|entry| !matches!(&entry.key, Key::Index(extent) if is_gone(extent)));
@@ -331,8 +331,8 @@ impl ClosedBlocks {
                 let bytes = loaded.index.heap_bytes() + loaded.summary.heap_bytes();
                 (Value::Index(Arc::new(loaded)), bytes)
             }
-            Key::Summary(group) => {
-                let summary = summaries::load(&*self.reader.disk, &self.reader.blocks_dir, self.stream, group);
+            Key::Summary(span) => {
+                let summary = span.load_summary(&*self.reader.disk, &self.reader.blocks_dir, self.stream);
                 let bytes = summary.as_ref().map_or(0, BlockSummary::heap_bytes);
                 (Value::Summary(summary.map(Arc::new)), bytes)
             }
@@ -357,7 +357,7 @@ impl ClosedBlocks {
             Ok(index) => (index, None),
             Err(damage @ FileError::Damaged { .. }) => {
                 // Without the summary, the next open reads the block and finds which messages are lost.
-                let _best_effort = summaries::remove(disk, dir, Group::of(extent.block));
+                let _best_effort = Span::of(extent.block).remove_summary(disk, dir);
                 match (self.options.log == StoreLog::Own).then(|| index::of_intact(disk, dir, stream, extent)) {
                     Some(Some(index)) => (index, Some(damage)),
                     _ => return Err(damage),
@@ -394,12 +394,12 @@ impl History for ClosedBlocks {
         is_wanted: &dyn Fn(RangeInclusive<StreamSeq>, u64) -> bool,
         load: Load,
     ) -> Result<Option<Arc<BlockSummary>>, Unavailable> {
-        let Some(group) = self.find(seq).map(|block| Group::of(block.extent.block)) else { return Ok(None) };
-        let known = self.state.lock().summarized.get(&group).cloned();
+        let Some(span) = self.find(seq).map(|block| Span::of(block.extent.block)) else { return Ok(None) };
+        let known = self.state.lock().summarized.get(&span).cloned();
         let Some((seqs, messages)) = known.filter(|(seqs, messages)| is_wanted(seqs.clone(), *messages)) else {
             return Ok(None);
         };
-        let Value::Summary(summary) = self.get(Key::Summary(group), load)? else { return Ok(None) };
+        let Value::Summary(summary) = self.get(Key::Summary(span), load)? else { return Ok(None) };
         Ok(summary.filter(|summary| summary.messages() == messages && summary.seqs() == Some(seqs)))
     }
 

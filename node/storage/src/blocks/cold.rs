@@ -7,7 +7,7 @@ use headwater_core::ids::StreamSeq;
 use headwater_core::stream::{BlockSummary, BlockSummaryBuilder, FrameEntry, History, Live, Load, Rebuild};
 
 use super::closed::Listed;
-use super::summaries::{self, Group};
+use super::spans::Span;
 use super::summary::Summary;
 use super::{Block, IndexedFrame, StreamStore, index};
 use crate::checkpoint::BlockExtent;
@@ -115,12 +115,12 @@ impl StreamStore {
         rebuild: &mut dyn Rebuild,
     ) -> Result<(), FileError> {
         let summarizes = closed.len() >= CLOSED_MIN && rebuild.live().is_some();
-        for extents in closed.chunk_by(|a, b| Group::of(a.block) == Group::of(b.block)) {
-            let group = Group::of(extents[0].block);
-            let is_complete = summarizes && group < Group::of(newest.block);
+        for extents in closed.chunk_by(|a, b| Span::of(a.block) == Span::of(b.block)) {
+            let span = Span::of(extents[0].block);
+            let is_complete = summarizes && span < Span::of(newest.block);
             let saved = (is_complete && extents.iter().all(is_whole)).then(|| self.load_summary(extents, rebuild));
             if let Some(saved) = saved.flatten() {
-                self.note_summary(group, &saved);
+                self.note_summary(span, &saved);
                 if rebuild.summary(&saved) {
                     self.add_cold(extents, &saved);
                     continue;
@@ -132,9 +132,9 @@ impl StreamStore {
                 builder = builder.zip(summary).and_then(|(builder, summary)| builder.with(&summary));
             }
             if let Some(summary) = builder.map(BlockSummaryBuilder::finish)
-                && summaries::write(&*self.disk, &self.blocks_dir, group, &summary).is_ok()
+                && span.write_summary(&*self.disk, &self.blocks_dir, &summary).is_ok()
             {
-                self.note_summary(group, &summary);
+                self.note_summary(span, &summary);
             }
         }
         Ok(())
@@ -142,15 +142,15 @@ impl StreamStore {
 
     /// The summary of exactly these blocks, if it is current.
     fn load_summary(&self, extents: &[BlockExtent], rebuild: &dyn Rebuild) -> Option<BlockSummary> {
-        let summary = summaries::load(&*self.disk, &self.blocks_dir, self.stream, Group::of(extents[0].block))?;
+        let summary = Span::of(extents[0].block).load_summary(&*self.disk, &self.blocks_dir, self.stream)?;
         let blocks = summary.blocks().iter().map(|block| (block.block, block.valid_bytes));
         let is_theirs = blocks.eq(extents.iter().map(|extent| (extent.block.get(), extent.valid_bytes)));
         (is_theirs && summary.is_current(rebuild.live()?)).then_some(summary)
     }
 
-    fn note_summary(&mut self, group: Group, summary: &BlockSummary) {
-        self.groups.set_done(group, summary.messages());
-        self.closed.summarized(group, summary);
+    fn note_summary(&mut self, span: Span, summary: &BlockSummary) {
+        self.spans.set_done(span, summary.messages());
+        self.closed.summarized(span, summary);
     }
 
     /// Loads one block. Returns its summary if it is cold.

@@ -120,7 +120,7 @@ impl StreamStore {
         let affected = &rest[..rest.partition_point(|frame| is_cut || u64::from(frame.offset) <= at)];
         if let Some((frame, end)) = affected.first().zip(affected.last().map(|frame| frame.seqs().end)) {
             let place = FramePlace { block: number, offset: frame.offset };
-            let known = self.hole.borrow().as_ref().filter(|hole| hole.place == place).map(|hole| hole.intact.clone());
+            let known = self.read_state.hole_at(place).map(|hole| hole.intact.clone());
             let intact = if file_len <= u64::from(frame.offset) { Some(Vec::new()) } else { known };
             let intact = intact.or_else(|| self.read_intact(place, frame.len).ok())?;
             ranges.extend(gaps(frame.base_seq.get()..end, intact.iter().map(seqs_of)));

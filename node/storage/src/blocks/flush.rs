@@ -1,37 +1,28 @@
 //! Issues a store's flush jobs and takes their results.
 //!
-//! One job writes at a time, one syncs, and one publishes a checkpoint. A job keeps the others out until its sync has
-//! ended, unless it *overlaps* (see `job.rs`), which it may if acknowledgements do not wait for that sync.
+//! A job keeps the others out until its sync has ended (`pipeline.rs`), unless it *overlaps* (see `job.rs`), which it
+//! may if acknowledgements do not wait for that sync.
 
 use std::sync::Arc;
 
 use headwater_core::format_level::FormatLevel;
-use headwater_core::frame::FrameKind;
+use headwater_core::frame::{Frame, FrameKind};
 use headwater_core::ids::LogIndex;
 use headwater_core::replica::ack_gate::Need;
 use headwater_core::stream::Live;
 
 use super::format::HEADER_PAGE;
 use super::indexer::Indexer;
-use super::job::{Extent, FlushDone, FlushJob, FlushStage, FlushWant, OpenBlock, SyncMark};
+use super::job::{Extent, FlushDone, FlushJob, FlushStage, FlushWant, OpenBlock};
+use super::pipeline::Pending;
 use super::rewrite::Rewrite;
 use super::roll::{DEFERRED_MAX, Deferral};
-use super::{Block, Pending, StoreLog, StreamStore};
+use super::{Block, StoreLog, StreamStore};
 use crate::checkpoint::{BlockExtent, BlockNumber, Checkpoint, CheckpointImage};
 use crate::disk::UNCACHED_BYTES_MIN;
 
 /// A closed block, and its indexer if the store still has that.
 type ToIndex = (BlockExtent, Option<Indexer>);
-
-/// How far a job reaches.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct JobEnd {
-    /// How many of the pending frames it writes.
-    frames: usize,
-    /// The newest block and its length when the job was taken.
-    block: Option<(BlockNumber, u64)>,
-    syncs: bool,
-}
 
 impl StreamStore {
     /// Says how durable acknowledgements need the frames to be. Unless that is synced, which is the default, the next
@@ -45,19 +36,14 @@ impl StreamStore {
     #[doc(hidden)]
     #[must_use]
     pub fn is_writing(&self) -> bool {
-        self.writing.is_some()
-    }
-
-    /// Whether the job that is writing creates this block, if it has no file yet.
-    pub(super) fn is_being_written(&self, block: BlockNumber) -> bool {
-        self.writing.and_then(|job| job.block).is_some_and(|(newest, _)| block <= newest)
+        self.pipeline.is_writing()
     }
 
     /// Whether a job has yet to report its sync, so that only a [`FlushWant::Write`] can start.
     #[doc(hidden)]
     #[must_use]
     pub fn is_syncing(&self) -> bool {
-        self.syncing.is_some()
+        self.pipeline.is_syncing()
     }
 
     /// Packs the pending frames into a job for the flusher. `None` if there is nothing to do, the previous job has not
@@ -66,25 +52,20 @@ impl StreamStore {
     /// image and live messages after exactly the frames pushed so far.
     pub fn take_job(&mut self, want: FlushWant, state: Option<(CheckpointImage, &dyn Live)>) -> Option<FlushJob> {
         let sync = want != FlushWant::Write;
-        if self.failure.is_some() || self.is_writing() || (sync && self.is_syncing()) {
+        if !self.pipeline.may_start(want, self.is_trim_due()) {
             return None;
         }
         let (image, live) = state.filter(|_| want == FlushWant::Checkpoint).unzip();
-        match want {
-            FlushWant::Write if self.pending.is_empty() && !self.is_trim_due() => return None,
-            FlushWant::Sync if self.synced == self.accepted => return None,
-            FlushWant::Checkpoint if self.checkpointing => return None,
-            _ => {}
-        }
         if let Some(image) = &image {
             self.advance(image.applied.index);
-            assert_eq!(self.accepted, Some(image.applied.index), "the image is the state after the last push");
+            assert_eq!(self.pipeline.accepted, Some(image.applied.index), "the image is the state after the last push");
         } else if want == FlushWant::Checkpoint {
             return None;
         }
         let rewrite = live.and_then(|live| self.sweep(live));
-        self.write_permit = self.write_permit.take().or_else(|| self.reader.resources.files.permit());
-        let may_overlap = self.ack_need < Need::StoreSynced && self.write_permit.is_some() && !self.has_recall();
+        self.pipeline.write_permit = self.pipeline.write_permit.take().or_else(|| self.reader.resources.files.permit());
+        let may_overlap =
+            self.ack_need < Need::StoreSynced && self.pipeline.write_permit.is_some() && !self.has_recall();
         let deferrals = if may_overlap { self.deferrals() } else { None };
         let overlaps = deferrals.is_some();
         if self.is_syncing() && !overlaps {
@@ -109,19 +90,18 @@ impl StreamStore {
         let own = self.options.log == StoreLog::Own;
         let newest = self.blocks.iter().rev().find(|block| block.written > 0).map(|block| block.number);
         // The mark states only what is already synced, so it is true whichever of this job's writes survive a crash.
-        let mark = self.mark.filter(|mark| own && sync && Some(mark.block) == newest);
+        let mark = self.pipeline.mark.filter(|mark| own && sync && Some(mark.block) == newest);
         let block = self.blocks.back().map(|block| (block.number, block.len));
-        self.writing = Some(JobEnd { frames: self.pending.len(), block, syncs: sync });
-        self.flushed_at = self.reader.resources.now();
-        self.checkpointing |= checkpoint.is_some();
-        let was_read = self.cached_bytes.replace(self.cached_bytes.get().saturating_sub(self.dirty_bytes)) > 0;
+        self.pipeline.start(want, block, self.reader.resources.now());
+        let was_read = self.read_state.was_read();
+        self.read_state.note_written(self.pipeline.dirty_bytes);
         // A trim can wait for the file system's journal, so it stays out of urgent writes.
-        let only_trims = self.pending.is_empty() && self.is_trim_due();
+        let only_trims = self.pipeline.pending.is_empty() && self.is_trim_due();
         let is_write_urgent = overlaps && (own || self.ack_need == Need::Stored) && !only_trims;
         let may_bypass_cache = !own && !is_write_urgent && want != FlushWant::Sync && !was_read;
         let background = (!own && want == FlushWant::Checkpoint) || self.has_recall();
         Some(FlushJob {
-            is_uncached: may_bypass_cache && self.dirty_bytes >= UNCACHED_BYTES_MIN as u64,
+            is_uncached: may_bypass_cache && self.pipeline.dirty_bytes >= UNCACHED_BYTES_MIN as u64,
             stream: self.stream,
             blocks_dir: self.blocks_dir.clone(),
             stream_dir: self.dir.clone(),
@@ -131,14 +111,14 @@ impl StreamStore {
             extents,
             capture: None,
             newest,
-            file: self.write_file.clone(),
-            keeps_file: self.write_permit.is_some(),
-            rolls: self.rolls.clone(),
+            file: self.pipeline.write_file.clone(),
+            keeps_file: self.pipeline.write_permit.is_some(),
+            rolls: self.pipeline.rolls.clone(),
             sync,
             overlaps,
             is_write_urgent,
             mark,
-            upto: self.accepted,
+            upto: self.pipeline.accepted,
             checkpoint,
             newly_closed,
             closed,
@@ -169,7 +149,7 @@ impl StreamStore {
         // After a crash, an R1 stream holds all frames beyond its checkpoint in memory, and each roll adds a block.
         let replayable = resources.budget.limit() / 4 / self.options.block_bytes_max;
         let deferred_max = if is_replayed { replayable.clamp(1, DEFERRED_MAX as u64) as usize } else { DEFERRED_MAX };
-        if !resources.allows(FormatLevel::UNSYNCED_ROLLS) || self.rolls.len() + new > deferred_max {
+        if !resources.allows(FormatLevel::UNSYNCED_ROLLS) || self.pipeline.rolls.len() + new > deferred_max {
             return None;
         }
         let defer = |nth: usize| {
@@ -202,7 +182,7 @@ impl StreamStore {
 
     fn extents(&self) -> Vec<Extent> {
         let mut extents: Vec<Extent> = Vec::new();
-        for Pending { place, frame, lease } in &self.pending {
+        for Pending { place, frame, lease } in &self.pipeline.pending {
             let last = extents.last_mut().filter(|extent| extent.block == place.block);
             let is_same_lease = |last: &Extent| last.lease.as_ref().map(Arc::as_ptr) == lease.as_ref().map(Arc::as_ptr);
             match last {
@@ -247,53 +227,34 @@ impl StreamStore {
                     self.complete_write(stored, file);
                 }
                 if synced {
-                    self.complete_sync(stored);
+                    self.pipeline.complete_sync(stored);
                 }
             }
             FlushStage::Persisted { persisted, removed, rewritten } => {
-                self.checkpointing = false;
-                self.persisted = Some(persisted);
+                self.pipeline.checkpointing = false;
+                self.pipeline.persisted = Some(persisted);
                 self.reclaimed(&removed, rewritten);
                 self.blocks.iter_mut().for_each(|block| block.may_have_index = block.indexed);
                 self.list_closed();
             }
             FlushStage::Failed(error) => {
-                // The store's other jobs still report, so `writing` and `syncing` stay as they are.
-                self.checkpointing = false;
-                self.failure.get_or_insert(error);
+                // The store's other jobs still report, so they stay in the pipeline.
+                self.pipeline.checkpointing = false;
+                self.pipeline.failure.get_or_insert(error);
             }
         }
     }
 
     fn complete_write(&mut self, stored: Option<LogIndex>, file: Option<OpenBlock>) {
-        let Some(end) = self.writing.take() else { return };
-        self.has_unsynced_writes = file.is_some() && !end.syncs;
-        self.write_file = file;
-        self.stored = stored;
-        for Pending { place, frame, .. } in self.pending.drain(..end.frames) {
-            self.dirty_bytes -= frame.bytes().len() as u64;
+        let keep = |place, frame: Frame| {
             if frame.header().kind == FrameKind::Messages {
                 self.reader.keep_written(place, frame);
             }
-        }
-        if let Some((number, len)) = end.block {
-            let up_to_end = self.blocks.iter_mut().rev().skip_while(|block| block.number > number);
-            for block in up_to_end.take_while(|block| block.number == number || block.written < block.len) {
-                block.written = if block.number < number { block.len } else { len };
-            }
-        }
-        if end.syncs {
-            self.syncing = Some(end);
-        }
-        self.settle();
-    }
-
-    fn complete_sync(&mut self, synced: Option<LogIndex>) {
-        let Some(end) = self.syncing.take() else { return };
-        self.synced = synced;
-        if let Some((block, synced_bytes)) = end.block {
-            let ticket = self.mark.filter(|mark| mark.block == block).map_or(1, |mark| mark.ticket + 1);
-            self.mark = Some(SyncMark { block, synced_bytes, ticket });
+        };
+        let Some((number, len)) = self.pipeline.complete_write(stored, file, keep) else { return };
+        let up_to_end = self.blocks.iter_mut().rev().skip_while(|block| block.number > number);
+        for block in up_to_end.take_while(|block| block.number == number || block.written < block.len) {
+            block.written = if block.number < number { block.len } else { len };
         }
     }
 }

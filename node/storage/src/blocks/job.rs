@@ -29,7 +29,7 @@ use super::indexer::Indexer;
 use super::rewrite::{Rewrite, Rewritten};
 use super::roll::{Deferral, DeferredRolls, names, trim};
 use super::sideload::Recall;
-use super::summaries::{self, Group, Summarize};
+use super::spans::{Span, Summarize};
 use crate::checkpoint::{BlockExtent, BlockNumber, Checkpoint};
 use crate::disk::{Disk, DiskFile};
 use crate::wal::{Lease, WalFailure};
@@ -393,9 +393,9 @@ impl FlushJob {
         checkpoint
             .publish_in_parts(image_rest, disk, &self.stream_dir)
             .map_err(|error| FlushError::io("publish", &file, &error))?;
-        for blocks in self.dead.chunk_by(|a, b| Group::of(*a) == Group::of(*b)) {
+        for blocks in self.dead.chunk_by(|a, b| Span::of(*a) == Span::of(*b)) {
             // The next open removes a summary whose blocks have changed.
-            let _best_effort = summaries::remove(disk, &self.blocks_dir, Group::of(blocks[0]));
+            let _best_effort = Span::of(blocks[0]).remove_summary(disk, &self.blocks_dir);
         }
         for block in &self.dead {
             for path in [index_path(&self.blocks_dir, *block), path(&self.blocks_dir, *block)] {

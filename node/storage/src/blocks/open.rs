@@ -34,7 +34,7 @@ use super::job::SyncMark;
 use super::later_frames::LaterFrames;
 use super::roll::Recovery;
 use super::scrub::{read_frames, read_frames_from, scrub_block};
-use super::summaries::Group;
+use super::spans::Span;
 use super::{FramePlace, StoreLog, StoreOptions, StreamStore};
 use crate::checkpoint::{BlockExtent, BlockNumber, Checkpoint};
 use crate::disk::{Disk, DiskEntry, DiskFile, read_exact_at, read_file};
@@ -177,10 +177,10 @@ impl StreamStore {
         }
         store.apply_changes(&changes, &entries)?;
         last.into_iter().for_each(|newest| super::roll::trim(&*store.disk, &blocks_dir, newest));
-        store.accepted = reached;
-        store.stored = reached;
-        store.synced = reached;
-        store.persisted = applied;
+        store.pipeline.accepted = reached;
+        store.pipeline.stored = reached;
+        store.pipeline.synced = reached;
+        store.pipeline.persisted = applied;
         if store.options.log == StoreLog::Wal {
             // New blocks are numbered after the files that were just removed. An R1 stream's numbers must have no gap,
             // so there the number of a block that never held a frame is reused.
@@ -250,16 +250,12 @@ impl StreamStore {
         let Some(damage) = damage else { return Ok(None) };
         let (intact, _) = read_pieces(disk, &self.blocks_dir, self.stream, extent)
             .map_err(|error| FileError::io("read", &path(&self.blocks_dir, extent.block), error))?;
-        self.note(damage);
+        self.read_state.report(damage);
         if !rebuild.block(&index, false) {
             return Ok(None);
         }
         intact.iter().for_each(|piece| rebuild.ids(&piece.frame));
         Ok(Some(index))
-    }
-
-    fn note(&mut self, damage: FileError) {
-        self.damage.get_mut().get_or_insert(damage);
     }
 
     /// Loads a block that the checkpoint lists by reading it. Returns what the file holds beyond the valid length.
@@ -288,7 +284,7 @@ impl StreamStore {
         match header.err().or(short) {
             None => {}
             Some(damage) if salvages && (HEADER_PAGE..=BLOCK_LEN_MAX).contains(&valid_bytes) => {
-                self.note(damage);
+                self.read_state.report(damage);
                 // The missing part reads as a hole, and new frames are written after it.
                 bytes.resize(bytes.len().max(valid_bytes as usize), 0);
             }
@@ -303,7 +299,7 @@ impl StreamStore {
             if !salvages {
                 return Err(damage);
             }
-            self.note(damage);
+            self.read_state.report(damage);
             visit(offset as u32, Scanned::Hole);
             let index = super::index::load_retired_too(self.disk.as_ref(), &self.blocks_dir, self.stream, extent);
             let index = index.map_err(|error| FileError::io("read", &index_path(&self.blocks_dir, block), error))?;
@@ -317,7 +313,7 @@ impl StreamStore {
             }
         }
         let (synced_bytes, ticket) = marked(&bytes, block);
-        self.mark = Some(SyncMark { block, synced_bytes: valid_bytes, ticket: ticket + 1 });
+        self.pipeline.mark = Some(SyncMark { block, synced_bytes: valid_bytes, ticket: ticket + 1 });
         let (len, bytes) = (bytes.len() as u64, bytes.slice(valid_bytes as usize..));
         Ok(Beyond { block, path, valid_bytes, len, bytes, synced_bytes })
     }
@@ -346,7 +342,7 @@ impl StreamStore {
         let mut bytes = vec![0; usize::try_from(replayed).ok()?];
         read_exact_at(&*file, valid_bytes, &mut bytes).ok()?;
         let (synced_bytes, ticket) = marked(&page, block);
-        self.mark = Some(SyncMark { block, synced_bytes: valid_bytes, ticket: ticket + 1 });
+        self.pipeline.mark = Some(SyncMark { block, synced_bytes: valid_bytes, ticket: ticket + 1 });
         Some(Beyond { block, path, valid_bytes, len, bytes: bytes.into(), synced_bytes })
     }
 
@@ -434,7 +430,7 @@ impl StreamStore {
             }
             self.add_block(*block, HEADER_PAGE, HEADER_PAGE);
             let (synced_bytes, ticket) = marked(&bytes, *block);
-            self.mark = Some(SyncMark { block: *block, synced_bytes: HEADER_PAGE, ticket: ticket + 1 });
+            self.pipeline.mark = Some(SyncMark { block: *block, synced_bytes: HEADER_PAGE, ticket: ticket + 1 });
             let bytes = bytes.slice(HEADER_PAGE as usize..);
             parts.push(Beyond { block: *block, path, valid_bytes: HEADER_PAGE, len, bytes, synced_bytes });
         }
@@ -506,7 +502,7 @@ impl StreamStore {
                 block.len = end;
                 block.written = end;
             }
-            if let Some(mark) = self.mark.as_mut().filter(|mark| mark.block == part.block) {
+            if let Some(mark) = self.pipeline.mark.as_mut().filter(|mark| mark.block == part.block) {
                 mark.synced_bytes = end;
             }
         }
@@ -569,7 +565,7 @@ impl StreamStore {
             if parse_index_name(name).is_some_and(is_unused)
                 // An interrupted salvage leaves these.
                 || name.ends_with(".tmp")
-                || Group::of_name(name).is_some_and(|group| !self.groups.is_done(group))
+                || Span::of_name(name).is_some_and(|span| !self.spans.is_done(span))
             {
                 let path = self.blocks_dir.join(name);
                 super::index::remove(&*self.disk, &path).map_err(|error| FileError::io("remove", &path, error))?;

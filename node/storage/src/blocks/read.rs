@@ -16,9 +16,7 @@ use super::cache::FrameCache;
 use super::closed::LoadedIndex;
 use super::damage::{Hole, seqs_of};
 use super::reader::{Loaded, Read, Scope};
-use super::{
-    CACHED_BYTES_MAX, CACHED_PER_READ_BYTE, FramePlace, IndexedFrame, PendingRead, READ_AHEAD_BYTES, StreamStore, index,
-};
+use super::{FramePlace, IndexedFrame, PendingRead, READ_AHEAD_BYTES, StreamStore, index};
 use crate::checkpoint::BlockNumber;
 use crate::disk::{allow_blocking, may_block};
 use crate::envelope::FileError;
@@ -76,12 +74,12 @@ impl Loaded {
 impl StreamStore {
     /// What to wait for, if [`Records::is_ready`] has returned false since the last call.
     pub fn take_pending_read(&self) -> Option<PendingRead> {
-        let after = self.missed_after.take().into_iter().chain(self.closed.take_missed()).min()?;
+        let after = self.read_state.missed_after.take().into_iter().chain(self.closed.take_missed()).min()?;
         Some(PendingRead { loads: Arc::clone(&self.reader.loads), after })
     }
 
     fn remembered_time(&self, seq: StreamSeq) -> Option<Timestamp> {
-        self.first_time.get().filter(|(first, _)| *first == seq).map(|(_, time)| time)
+        self.read_state.first_time.get().filter(|(first, _)| *first == seq).map(|(_, time)| time)
     }
 
     /// The position in `frames` of the frame that has a message.
@@ -98,11 +96,6 @@ impl StreamStore {
     fn locate(&self, indexed: &IndexedFrame) -> FramePlace {
         let number = self.block_at(indexed.block).map_or(BlockNumber::new(u64::from(indexed.block)), |b| b.number);
         FramePlace { block: number, offset: indexed.offset }
-    }
-
-    /// Whether this is the frame that was last found to be corrupt.
-    fn is_hole(&self, place: FramePlace) -> bool {
-        self.hole.borrow().as_ref().is_some_and(|hole| hole.place == place)
     }
 
     /// `None` if no block holds the message.
@@ -124,11 +117,11 @@ impl StreamStore {
     }
 
     fn find(&self, seq: StreamSeq) -> Result<Option<Found>, Damaged> {
-        if let Some(found) = self.current.borrow().as_ref().and_then(|loaded| loaded.find(seq)) {
+        if let Some(found) = self.read_state.current.borrow().as_ref().and_then(|loaded| loaded.find(seq)) {
             return Ok(Some(found));
         }
         let Ok(address) = self.address_of(seq, Load::Wait) else {
-            self.failed_for_now.set(self.closed.has_error(may_pass).then_some(seq));
+            self.read_state.failed_for_now.set(self.closed.has_error(may_pass).then_some(seq));
             return Err(Damaged { seq });
         };
         let Some(address) = &address else { return Ok(None) };
@@ -155,14 +148,12 @@ impl StreamStore {
     /// plentiful.
     fn set_current(&self, address: &Address, loaded: Loaded) {
         let keeps = self.is_cacheable(address.frame.len) && !self.reader.resources.is_cache_crowded();
-        self.current.replace(keeps.then_some(loaded));
+        self.read_state.current.replace(keeps.then_some(loaded));
     }
 
     fn in_memory(&self, &Address { place, nth, .. }: &Address) -> Option<Loaded> {
-        match self.pending.binary_search_by_key(&place, |pending| pending.place) {
-            Ok(found) => Some(Loaded::Frame(self.pending[found].frame.clone())),
-            Err(_) => self.reader.cached(place, nth),
-        }
+        let pending = self.pipeline.pending_frame(place).cloned();
+        pending.map(Loaded::Frame).or_else(|| self.reader.cached(place, nth))
     }
 
     /// The smallest read that yields a message.
@@ -174,7 +165,7 @@ impl StreamStore {
 
     /// The read for a cache miss, with read-ahead if it continues a scan.
     fn plan(&self, address: &Address) -> Read {
-        let (first, mut scans) = (address.frame, self.scans.borrow_mut());
+        let (first, mut scans) = (address.frame, self.read_state.scans.borrow_mut());
         let cacheable = self.reader.resources.cacheable_bytes();
         let stays_cached = self.is_cacheable(first.len) && first.len as usize + FrameCache::ENTRY_BYTES <= cacheable;
         if !scans.note(first.block, first.approximate_span(address.nth)) || !stays_cached {
@@ -206,8 +197,7 @@ impl StreamStore {
         }
         // Callers read the neighbors of an unreadable message without calling `is_ready` first.
         debug_assert!(
-            self.announced.borrow().range(..=seq).rev().any(|(_, end)| seq.get() < *end)
-                || self.reader.loads.lock().has_failed(),
+            self.read_state.is_announced(seq) || self.reader.loads.lock().has_failed(),
             "message {seq} of stream {} is read from disk on the data thread without `is_ready`",
             self.stream,
         );
@@ -225,11 +215,11 @@ impl StreamStore {
         read: impl FnOnce() -> Result<Loaded, FileError>,
     ) -> Option<Loaded> {
         let report = |error: FileError| {
-            self.failed_for_now.set(may_pass(&error).then_some(seq));
-            self.damage.borrow_mut().get_or_insert(error);
+            self.read_state.failed_for_now.set(may_pass(&error).then_some(seq));
+            self.read_state.report(error);
         };
         // A frame of thousands of messages is not read again for each of them.
-        if !self.is_hole(place) {
+        if self.read_state.hole_at(place).is_none() {
             let known = self.reader.loads.lock().take_error(place);
             let error = match known.map_or_else(read, Err) {
                 Ok(loaded) => return Some(loaded),
@@ -243,11 +233,10 @@ impl StreamStore {
                 return None;
             };
             let intact = self.read_intact(place, frame.len).map_err(report).ok()?;
-            self.hole.replace(Some(Hole { place, error: copy, intact }));
+            self.read_state.set_hole(Hole { place, error: copy, intact });
             report(error);
         }
-        let hole = self.hole.borrow();
-        let hole = hole.as_ref()?;
+        let hole = self.read_state.hole_at(place)?;
         let part = hole.part_with(seq).cloned();
         if part.is_none() {
             report(hole.error.clone_if_permanent()?);
@@ -258,23 +247,19 @@ impl StreamStore {
     /// The message whose read has last failed for a reason that may pass.
     #[doc(hidden)]
     pub fn failed_for_now(&self) -> Option<StreamSeq> {
-        self.failed_for_now.get()
+        self.read_state.failed_for_now.get()
     }
 
     /// Calls `read` with the index file of a block in which corruption was found.
     pub(super) fn with_index<T>(&self, block: BlockNumber, read: impl FnOnce(Option<&BlockIndex>) -> T) -> T {
-        let mut outlines = self.outlines.borrow_mut();
-        if outlines.as_ref().is_none_or(|(known, _)| *known != block) {
-            // The pool read this file when it found the damage.
-            let index = allow_blocking(|| index::load_any(self.disk.as_ref(), &self.blocks_dir, self.stream, block));
-            *outlines = Some((block, index));
-        }
-        read(outlines.as_ref().and_then(|(_, index)| index.as_ref()))
+        // The pool read this file when it found the damage.
+        let load = || allow_blocking(|| index::load_any(self.disk.as_ref(), &self.blocks_dir, self.stream, block));
+        self.read_state.with_index(block, load, read)
     }
 
     /// As [`Records::is_ready`].
     fn make_ready(&self, seq: StreamSeq) -> bool {
-        if self.current.borrow().as_ref().is_some_and(|loaded| loaded.seqs().contains(&seq.get())) {
+        if self.read_state.current.borrow().as_ref().is_some_and(|loaded| loaded.seqs().contains(&seq.get())) {
             return true;
         }
         let address = match self.address_of(seq, Load::Start) {
@@ -294,7 +279,7 @@ impl StreamStore {
         let Address { place, nth, .. } = *address;
         let loads = self.reader.loads.lock();
         let (finished_count, is_running) = (loads.finished_count(), loads.is_running(place, nth));
-        if loads.has_just_finished(place, nth) || self.is_hole(place) {
+        if loads.has_just_finished(place, nth) || self.read_state.hole_at(place).is_some() {
             return true;
         }
         drop(loads);
@@ -306,7 +291,7 @@ impl StreamStore {
             }
             self.reader.start(read);
         }
-        self.missed_after.set(self.missed_after.get().or(Some(finished_count)));
+        self.read_state.missed_after.set(self.read_state.missed_after.get().or(Some(finished_count)));
         false
     }
 
@@ -332,10 +317,7 @@ impl Records for StreamStore {
         if cfg!(debug_assertions)
             && let Ok(Some(Address { frame, .. })) = self.address_of(seq, Load::Never)
         {
-            // Compaction splits frames, so ranges overlap and must not shrink.
-            let mut announced = self.announced.borrow_mut();
-            let end = announced.entry(frame.base_seq).or_default();
-            *end = (frame.base_seq.get() + u64::from(frame.count)).max(*end);
+            self.read_state.announce(&frame);
         }
         is_ready
     }
@@ -348,24 +330,24 @@ impl Records for StreamStore {
     fn stored_record(&self, seq: StreamSeq) -> Result<Option<StoredRecord>, Damaged> {
         let record = self.find(seq)?.map(|(record, _)| record);
         let len = record.as_ref().map_or(0, |record| record.as_record().bytes().len() as u64);
-        self.cached_bytes.set((self.cached_bytes.get() + CACHED_PER_READ_BYTE * len).min(CACHED_BYTES_MAX));
+        self.read_state.note_read(len);
         Ok(record)
     }
 
     fn readable_up_to(&self, seq: StreamSeq) -> Result<StreamSeq, Damaged> {
-        self.failed_for_now.set(None);
+        self.read_state.failed_for_now.set(None);
         Ok(self.find(seq)?.map_or(seq, |(_, last)| last))
     }
 
     fn may_become_readable(&self, seq: StreamSeq) -> bool {
-        self.failed_for_now.get() == Some(seq)
+        self.read_state.failed_for_now.get() == Some(seq)
     }
 
     fn is_damaged(&self, seq: StreamSeq) -> bool {
         match self.address_of(seq, Load::Never) {
             Ok(address) => address
-                .zip(self.hole.borrow().as_ref())
-                .is_some_and(|(address, hole)| hole.place == address.place && hole.part_with(seq).is_none()),
+                .and_then(|address| self.read_state.hole_at(address.place))
+                .is_some_and(|hole| hole.part_with(seq).is_none()),
             Err(why) => why == Unavailable::Failed,
         }
     }
@@ -376,7 +358,7 @@ impl Records for StreamStore {
     }
 
     fn known_lens(&self, seq: StreamSeq) -> Option<(usize, usize)> {
-        let current = self.current.borrow();
+        let current = self.read_state.current.borrow();
         let record = match &*current {
             Some(Loaded::Frame(frame)) => frame.by_seq(seq),
             Some(Loaded::Record(record)) => Some(record.as_record()).filter(|record| record.seq == seq),
@@ -392,7 +374,9 @@ impl Records for StreamStore {
         self.remembered_time(seq).or_else(|| {
             let stored = self.stored_record(seq).ok()??;
             let record = stored.as_record();
-            self.first_time.set((record.bytes().len() >= REMEMBERED_TIME_BYTES_MIN).then_some((seq, record.ts)));
+            self.read_state
+                .first_time
+                .set((record.bytes().len() >= REMEMBERED_TIME_BYTES_MIN).then_some((seq, record.ts)));
             Some(record.ts)
         })
     }

@@ -12,7 +12,7 @@ use headwater_core::stream::{Kept, Live};
 
 use super::format::HEADER_PAGE;
 use super::rewrite::{Compacted, Replaced, Rewrite, Rewritten, Source};
-use super::summaries::Group;
+use super::spans::Span;
 use super::{BLOCK_MESSAGES_MAX, BLOCK_SUBJECT_BYTES_MAX, Block, StoreLog, StreamStore, passes};
 use crate::checkpoint::BlockNumber;
 use crate::envelope::FileError;
@@ -95,7 +95,7 @@ impl StreamStore {
     /// that the checkpoints of other streams do not wait long.
     #[must_use]
     pub fn is_sparse(&self) -> bool {
-        (self.sparse || self.erasure.is_due) && self.failure.is_none()
+        (self.sparse || self.erasure.is_due) && self.pipeline.failure.is_none()
     }
 
     /// Called for an idle stream, whose newest block will not fill up and whose oldest will not drain. Searches all
@@ -112,7 +112,7 @@ impl StreamStore {
     }
 
     fn survey(&mut self, live: &dyn Live, is_worth_it: impl Fn(&Block, u64) -> bool) {
-        if self.checkpointing {
+        if self.pipeline.checkpointing {
             return;
         }
         let (live, gain_min) = (&Kept(live), self.options.block_bytes_max / IDLE_GAIN_PART);
@@ -226,7 +226,7 @@ impl StreamStore {
                         block.compaction_failed = true;
                     }
                     if let Ok(damage) = failed.error.downcast::<FileError>() {
-                        self.damage.get_mut().get_or_insert(damage);
+                        self.read_state.report(damage);
                     }
                 }
             }
@@ -246,10 +246,10 @@ impl StreamStore {
         }
         self.frames.shrink_to(4 * self.frames.len());
         self.blocks.retain(|block| gone.binary_search(&block.number).is_err());
-        self.current.take();
+        self.read_state.current.take();
         self.reader.forget(gone);
         self.closed.forget(gone);
-        gone.iter().for_each(|block| self.groups.forget(Group::of(*block)));
+        gone.iter().for_each(|block| self.spans.forget(Span::of(*block)));
     }
 
     /// From now on the messages of the `old` blocks are read from the new file.

@@ -18,7 +18,7 @@ use headwater_core::stream::{BlockIndexBuilder, FrameEntry, FrameMessages};
 use super::format::{header, index_path, path};
 use super::intact::read_pieces;
 use super::scrub::read_frames;
-use super::summaries::{self, Group};
+use super::spans::Span;
 use super::summary::Summary;
 use crate::checkpoint::{BlockExtent, BlockNumber};
 use crate::disk::{Disk, DiskFile};
@@ -74,7 +74,7 @@ impl Replaced {
     pub fn remove(&self, disk: &dyn Disk) {
         // The next start tries again.
         for block in &self.blocks {
-            let _best_effort = summaries::remove(disk, &self.blocks_dir, Group::of(*block));
+            let _best_effort = Span::of(*block).remove_summary(disk, &self.blocks_dir);
             for path in [index_path(&self.blocks_dir, *block), path(&self.blocks_dir, *block)] {
                 let _best_effort = disk.remove(&path);
             }

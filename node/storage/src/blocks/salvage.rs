@@ -17,7 +17,7 @@ use headwater_core::ids::StreamId;
 use super::damage::seqs_of;
 use super::format::{index_path, parse_index_name, parse_name, path};
 use super::intact::{Contents, INDEX_PAGE, PAGE_BYTES, read_pieces};
-use super::summaries::{self, Group};
+use super::spans::Span;
 use super::{Block, StreamStore, index};
 use crate::checkpoint::{BlockExtent, Checkpoint};
 use crate::disk::{Disk, publish};
@@ -122,7 +122,7 @@ pub fn prepare_salvage(disk: &dyn Disk, dir: &Path, corrupt: &[CorruptBlock]) ->
         }
         // A power loss must not keep the retired index and undo that creation, or the store would not open.
         disk.sync_dir(&blocks_dir)?;
-        summaries::remove(disk, &blocks_dir, Group::of(extent.block))?;
+        Span::of(extent.block).remove_summary(disk, &blocks_dir)?;
         if lacks_index {
             return index::remove(disk, &index_path(&blocks_dir, extent.block));
         }

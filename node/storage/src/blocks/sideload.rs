@@ -1,11 +1,13 @@
 //! Chooses the log entries that the WAL writes straight to the store's blocks (`wal/sideload.rs`, ADR 68).
 //!
-//! During a *run*, the store sees each entry when it is appended to the log, and predicts the place that the frame gets
-//! when it is applied. If the WAL has written it there, the flush job has nothing to write.
+//! A *run* is a series of consecutive entries, begun by a large one. The store sees each when it is appended to the log
+//! (`sideload`), predicts the place that the frame gets when it is applied, and checks that then (`confirm`). If the
+//! WAL has written it there, the flush job has nothing to write.
 //!
-//! A prediction never changes the layout, and it can be wrong: the log may be truncated, a frame may be void, or the
-//! block may be sealed. The run then ends, and the next job *recalls* the payloads beyond the end of the newest block
-//! before it writes there. Later blocks have only the WAL's name so far, and are left to it.
+//! A prediction never changes the layout, and it can be wrong: the log may be truncated, an entry may be void (have
+//! no effect), or the block may be sealed before it is full. The run then ends, and the next job *recalls* the payloads
+//! beyond the end of the newest block, which copies them into the WAL, before it writes there. Later blocks have only
+//! the WAL's name so far, and are left to it.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -25,7 +27,8 @@ use crate::envelope::FileError;
 use crate::resources::IDLE_TICKS;
 use crate::wal::{Lease, Need, RecallError, Sideloader, Sideloads, Target, Wal, WalEntry};
 
-/// An entry of this fraction of a full block (8 KiB) starts a run. If no fsync is awaited, it is worth sideloading.
+// Each `_PART` divides the size of a full block. The sizes in parentheses are for the default of 64 MiB.
+/// An entry this large (8 KiB) starts a run. If no fsync is awaited, it is worth sideloading.
 const ENTRY_PART: u64 = 8192;
 /// Otherwise, this much (256 KiB) has to be in flight, to make up for the additional fsync.
 const IN_FLIGHT_PART: u64 = 256;
@@ -45,6 +48,7 @@ pub(super) struct Sideloading {
     recall: Option<Recall>,
     /// A run has taken a spare block (`wal/spare_blocks.rs`), so the newest block may have space beyond its end.
     has_preallocated: bool,
+    /// The ticks to wait after the last wrong prediction, and the tick from which a run may start again.
     pause: u64,
     resumes_at: u64,
 }
@@ -63,6 +67,7 @@ struct Run {
     permit: Option<Sideloader>,
     /// It has seen subjects that are long enough to fill a block.
     has_long_subjects: bool,
+    /// Counts down from [`STREAK_FRAMES`] after each frame that is worth sideloading.
     streak: u32,
     seen_bytes: u64,
     period: Period,
@@ -75,12 +80,14 @@ struct Period {
     has_sideloaded: bool,
 }
 
+/// The prediction for a frame that is appended but not yet applied.
 struct Expected {
     index: LogIndex,
     len: u32,
     count: u32,
     subject_bytes: u64,
     crc: u32,
+    /// `None` until the run knows the store's end.
     place: Option<FramePlace>,
     /// Set if it is sideloaded.
     lease: Option<Arc<Lease>>,
@@ -172,7 +179,7 @@ impl StreamStore {
             return Sideloads::default();
         }
         let Some(mut run) = self.take_run(entries) else { return Sideloads::default() };
-        if run.end.is_none() && self.accepted.map_or_else(LogIndex::default, LogIndex::next) >= run.first {
+        if run.end.is_none() && self.pipeline.accepted.map_or_else(LogIndex::default, LogIndex::next) >= run.first {
             let end = run.end.insert(self.end());
             for frame in &mut run.expected {
                 frame.place = Some(end.add(frame.len, frame.count, frame.subject_bytes));
@@ -183,7 +190,7 @@ impl StreamStore {
         // A block that has to be read back for its index is better off in the cache.
         let is_indexed =
             self.blocks.back().is_none_or(|block| block.indexer.is_some()) && !self.reader.resources.is_cache_crowded();
-        let is_uncached = !is_cached && self.cached_bytes.get() == 0 && is_indexed;
+        let is_uncached = !is_cached && !self.read_state.was_read() && is_indexed;
         let mut target_of = |entry: &WalEntry| {
             run.next = entry.index.next();
             let frame = Frame::parse_trusted(entry.payload.clone()).ok()?;
@@ -245,7 +252,7 @@ impl StreamStore {
                 return None;
             }
             run.permit = run.permit.take().or_else(|| wal.sideloader(self.options.block_bytes_max));
-            let has_file = block.is_some_and(|block| block.written > 0) || self.is_being_written(number);
+            let has_file = block.is_some_and(|block| block.written > 0) || self.pipeline.is_being_written(number);
             let owner = (group, self.stream, number);
             let lease = run.permit.as_ref()?.lease(owner, (!has_file).then(|| header(self.stream, number)), has_filled);
             run.leases.push_back(lease);
@@ -337,7 +344,7 @@ impl StreamStore {
 
     /// The lease whose file becomes this new block.
     pub(super) fn lease_of_new(&self, block: BlockNumber) -> Option<Arc<Lease>> {
-        let pending = self.pending.iter().filter_map(|pending| pending.lease.as_ref());
+        let pending = self.pipeline.pending.iter().filter_map(|pending| pending.lease.as_ref());
         let ahead = self.sideloading.run.iter().flat_map(|run| &run.leases);
         pending.chain(ahead).find(|lease| lease.block() == block).cloned()
     }

@@ -15,6 +15,7 @@ use headwater_core::stream::{BlockIndex, Live, Rebuild, Records};
 use super::*;
 use crate::checkpoint::{Checkpoint, CheckpointImage};
 use crate::disk::{Fault, SimDisk};
+use crate::resources::IDLE_TICKS;
 
 mod behaviour;
 mod bulk;

@@ -73,7 +73,7 @@ fn a_store_writes_rolls_and_reads_while_it_syncs() {
 
         finish(&mut store, &disk, job);
         assert_eq!((store.stored(), store.synced()), (Some(index(5)), Some(index(1))));
-        assert!(store.has_unsynced_writes);
+        assert!(store.pipeline.has_unsynced_writes);
         run(&mut store, &disk, FlushWant::Checkpoint, Some(image(5)));
         assert!(temporary_files(&disk).is_empty());
         assert_eq!(store.reader.resources.stats().open_files, 3 + 1, "the three that were read, and the newest");

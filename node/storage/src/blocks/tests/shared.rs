@@ -143,7 +143,11 @@ fn stores_stay_within_the_budgets_and_release_everything_when_idle() {
     node.idle();
     for (_, store) in &mut stores {
         store.release_idle();
-        assert!(store.pending.capacity() == 0 && store.current.borrow().is_none() && store.write_file.is_none());
+        assert!(
+            store.pipeline.pending.capacity() == 0
+                && store.read_state.current.borrow().is_none()
+                && store.pipeline.write_file.is_none()
+        );
     }
     assert_eq!((node.cached(), node.resources.stats().open_files), (0, 0));
 }
@@ -153,15 +157,15 @@ fn a_file_is_never_closed_with_unsynced_writes() {
     let node = Node::new(1 << 20, 2);
     let (disk, mut with_permit) = node.store(FlushWant::Write);
     let (other_disk, without) = node.store(FlushWant::Write);
-    assert!(without.write_file.is_none());
+    assert!(without.pipeline.write_file.is_none());
     other_disk.crash(1);
     assert_eq!(open(&other_disk, StoreOptions::new(StoreLog::Own)).unwrap().1.replay.len(), 50);
 
     node.idle();
     with_permit.release_idle();
-    assert!(with_permit.write_file.is_some() && with_permit.wants_idle_sync());
+    assert!(with_permit.pipeline.write_file.is_some() && with_permit.wants_idle_sync());
     assert!(run(&mut with_permit, &disk, FlushWant::Sync, None));
     node.idle();
     with_permit.release_idle();
-    assert!(with_permit.write_file.is_none() && !with_permit.wants_idle_sync());
+    assert!(with_permit.pipeline.write_file.is_none() && !with_permit.wants_idle_sync());
 }

@@ -27,7 +27,7 @@ fn ten_times_the_history_keeps_as_much_in_memory_and_opens_from_its_summaries() 
         let summaries: u64 = files(&disk, "sum").iter().map(|(_, len)| len).sum();
         (bytes, summaries)
     });
-    // The newest group has no summary. Each of its blocks costs a header page and an index.
+    // The newest span has no summary. Each of its blocks costs a header page and an index.
     assert!(long.0 - long.1 < 16 * (6 << 10) + (24 << 10), "{short:?} and {long:?}");
 }
 
