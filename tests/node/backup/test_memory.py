@@ -89,15 +89,11 @@ class Memory(unittest.TestCase):
             info = app.api("STREAM.INFO.GROWN")
             self.assertEqual(info["cluster"]["leader"], "n1")
 
-            def rejections():
-                return site.page(0, "/v1/memory")["nodes"]["n1"]["rejections"]
-
             def followers():
                 return [it["current"] for it in app.api("STREAM.INFO.GROWN")["cluster"].get("replicas", [])]
 
-            before = rejections()
             app.api("STREAM.UPDATE.GROWN", info["config"] | {"num_replicas": 2})
-            eventually(lambda: rejections() > before or followers())
+            eventually(lambda: "no node has memory for another replica" in site.log(0) or followers())
             self.assertEqual(followers(), [])
             self.assertEqual(app.request("SMALL.x"), {"stream": "SMALL", "seq": 1})
             app.api("STREAM.PURGE.GROWN")

@@ -13,6 +13,7 @@ use headwater_core::stream::Footprint;
 use headwater_protocol::api::dead_letters;
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::stream_config::{Storage, StreamConfig};
+use parking_lot::Mutex;
 
 use super::Meta;
 use super::moves::relocation;
@@ -29,6 +30,8 @@ pub(crate) struct Placer {
     limits: Arc<NodeLimits>,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
+    /// The streams whose wait for memory has been logged.
+    short_of_memory: Mutex<BTreeSet<StreamId>>,
 }
 
 impl Placer {
@@ -45,6 +48,7 @@ impl Placer {
             limits: Arc::clone(limits),
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
+            short_of_memory: Mutex::default(),
         })
     }
 
@@ -105,8 +109,10 @@ impl Placer {
         tags: &BTreeSet<String>,
         footprint: Footprint,
     ) -> Option<(NodeName, Reading)> {
+        let unreachable = self.nodes.unreachable();
         self.meta.read(|catalog| {
             let others = catalog.active_nodes().filter(|node| node.id() != self.nodes.own_id());
+            let others = others.filter(|node| !unreachable.contains(&node.name));
             let others: Vec<_> = others.filter(|node| catalog.node_matches(&node.name, tags)).collect();
             let readings =
                 others.iter().filter_map(|node| Some((node.name.clone(), self.memory.reading_of(node.id())?)));
@@ -140,8 +146,14 @@ impl Placer {
         let leader = NodeName::new(self.nodes.own_name());
         let next = self.choose_with_memory(stream, stream.wanted_replicas(), footprint, |catalog, avoid| {
             next_move(catalog, stream, avoid, Some(&leader))
-        })?;
-        Ok(match next {
+        });
+        if !next.as_ref().is_err_and(|why| *why == NO_MEMORY_FOR_STREAM) {
+            self.short_of_memory.lock().remove(&stream.id);
+        } else if self.short_of_memory.lock().insert(stream.id) {
+            let (stream, bytes) = (&stream.key.name, footprint.used);
+            tracing::warn!(stream, bytes, "no node has memory for another replica: raise a limit or free memory");
+        }
+        Ok(match next? {
             Move::Settled | Move::UnderWay => None,
             Move::To(nodes) => Some(replicas_on(stream, nodes, random_id)),
         })

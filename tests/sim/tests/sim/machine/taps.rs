@@ -9,7 +9,7 @@ use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{StreamId, Term, Timestamp};
 use headwater_core::memory::Pressure;
 use headwater_core::recovery::Doubts;
-use headwater_core::stream::{StorageKind, StreamState};
+use headwater_core::stream::{Footprint, StorageKind, StreamState};
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::copy::Batch;
 use headwater_replica::ports::{CatalogAccess, Env, Host, NodeId, PortError, Routing};
@@ -255,6 +255,14 @@ impl CatalogAccess for Tap<dyn CatalogAccess> {
 
     fn next_replicas(&self, entry: &StreamEntry) -> Result<Option<Vec<catalog::Replica>>, PortError> {
         self.port.next_replicas(entry)
+    }
+
+    fn next_replicas_for(
+        &self,
+        entry: &StreamEntry,
+        size: Footprint,
+    ) -> Result<Option<Vec<catalog::Replica>>, PortError> {
+        self.port.next_replicas_for(entry, size)
     }
 
     fn format_level(&self) -> FormatLevel {
