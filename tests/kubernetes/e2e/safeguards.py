@@ -177,7 +177,7 @@ def a_roll_empties_what_was_planned(space: str) -> None:
     def messages(stream: str) -> int:
         return int(_request(space, f"$JS.API.STREAM.INFO.{stream}")["state"]["messages"])
 
-    node = {"name": "headwater", "env": [{"name": "HEADWATER_MEMORY_STREAMS", "value": "memory"}]}
+    node = {"name": "node", "env": [{"name": "HEADWATER_MEMORY_STREAMS", "value": "memory"}]}
     spec = {"imagePullPolicy": "Never", "podTemplate": {"spec": {"containers": [node]}}}
     create(space, "StreamCluster", "headwater", spec | {"rollout": {"canaryDuration": "1s"}})
     _reaches(CLUSTERS, "headwater", space, "Ready", "True", "Available")

@@ -42,6 +42,7 @@ pub(crate) struct Mover {
 }
 
 impl Mover {
+    #[expect(clippy::too_many_arguments, reason = "one for each component")]
     pub(crate) fn new(
         config: &NodeConfig,
         space: &Arc<Space>,
