@@ -10,6 +10,8 @@ from lib.files import scratch
 from lib.waiting import eventually
 
 SECOND = 10**9
+# Nodes report their memory to each other once a second.
+MEMORY_REPORT_SECONDS = 2
 IN_MEMORY = {"storage": "memory", "metadata": {"headwater.in_memory": "true"}}
 
 
@@ -71,7 +73,7 @@ class Memory(unittest.TestCase):
     def test_a_replica_goes_only_to_a_node_that_can_hold_it(self):
         backup = Storage(self.enterContext(scratch()))
         with cluster(2, "--memory-limit", "1GiB") as site, site.client(0) as app:
-            create(app, "PAIR", 140, MIB // 2, num_replicas=2, **IN_MEMORY)
+            create(app, "PAIR", 60, MIB // 2, num_replicas=2, **IN_MEMORY)
             backup("create", site.admin())
             app.api("STREAM.DELETE.PAIR")
 
@@ -80,9 +82,11 @@ class Memory(unittest.TestCase):
             # A new stream begins on the node that leads the fewest.
             small = {"name": "SMALL", "subjects": ["SMALL.>"], "placement": {"tags": ["small"]}}
             eventually(lambda: app.api("STREAM.CREATE.SMALL", small))
-            eventually(lambda: "n2" in site.page(0, "/v1/memory")["nodes"])
+            # The restore would fit beside these ids, but not beside their headroom.
+            publish_long_ids(app, "SMALL", 12)
+            time.sleep(MEMORY_REPORT_SECONDS)
             error = backup("restore", site.admin(), fails="Rejected")
-            self.assertRegex(error, r"each replica needs 7\d MiB, which would stop all publishes on node n2")
+            self.assertRegex(error, r"each replica needs 3\d MiB, which would stop all publishes on node n2")
             self.assertEqual(names(app), ["SMALL"])
 
             create(app, "GROWN", 200, MIB // 2, **IN_MEMORY)
@@ -95,7 +99,7 @@ class Memory(unittest.TestCase):
             app.api("STREAM.UPDATE.GROWN", info["config"] | {"num_replicas": 2})
             eventually(lambda: "no node has memory for another replica" in site.log(0) or followers())
             self.assertEqual(followers(), [])
-            self.assertEqual(app.request("SMALL.x"), {"stream": "SMALL", "seq": 1})
+            self.assertNotIn("error", app.request("SMALL.x"))
             app.api("STREAM.PURGE.GROWN")
             eventually(lambda: followers() == [True])
 

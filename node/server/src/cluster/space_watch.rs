@@ -90,16 +90,18 @@ impl SpaceWatch {
 
     pub(crate) fn report_to_peers(&self) {
         let space = LowSpace(self.space.is_low(), Some(Reading::of(self.memory.budget())));
-        peer::broadcast(&self.transport, &SpaceReport(space, self.limits.own()));
+        peer::broadcast(&self.transport, &SpaceReport(space, self.limits.own(), self.memory.budget().copy_bytes()));
     }
 
-    pub(crate) fn on_report(&self, from: NodeId, SpaceReport(LowSpace(is_low, reading), limits): SpaceReport) {
+    pub(crate) fn on_report(&self, from: NodeId, report: SpaceReport) {
+        let SpaceReport(LowSpace(is_low, reading), limits, headroom) = report;
         self.limits.set_peer(from, limits);
         // A report is cleared only when the outgoing link goes down, so one that arrives while that link is down could
         // stay forever.
         if !self.transport.is_up(from) {
             return;
         }
+        self.memory.set_headroom(from, headroom);
         let pressure_changed = self.memory.set_peer(from, reading);
         if self.space.set_peer(from, is_low) || pressure_changed {
             let streams = Arc::clone(&self.streams);

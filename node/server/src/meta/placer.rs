@@ -7,7 +7,7 @@ use headwater_core::catalog::moves::{Move, next_move};
 use headwater_core::catalog::placement::{NoSuitableNodes, PlacementRequest, place, resized};
 use headwater_core::catalog::{Catalog, NodeName, Replica, StreamEntry, StreamKey};
 use headwater_core::cluster::placement::{Conditions, no_peers, replicas_on};
-use headwater_core::ids::StreamId;
+use headwater_core::ids::{NodeId, StreamId};
 use headwater_core::memory::{Growth, NO_MEMORY_FOR_STREAM, Reading};
 use headwater_core::stream::Footprint;
 use headwater_protocol::api::dead_letters;
@@ -99,7 +99,10 @@ impl Placer {
 
     /// Whether `node` would still accept writes with one more replica. True if its memory is unknown.
     pub(crate) fn has_memory_for(&self, node: &NodeName, footprint: Footprint) -> bool {
-        self.nodes.id_of(node).and_then(|id| self.memory.reading_of(id)).is_none_or(|it| footprint.leaves_writes_on(it))
+        self.nodes
+            .id_of(node)
+            .and_then(|id| self.memory.reading_with_headroom(id))
+            .is_none_or(|it| footprint.leaves_writes_on(it))
     }
 
     /// A node that a new stream would need for one of its `followers`, and that would then reject writes.
@@ -114,8 +117,9 @@ impl Placer {
             let others = catalog.active_nodes().filter(|node| node.id() != self.nodes.own_id());
             let others = others.filter(|node| !unreachable.contains(&node.name));
             let others: Vec<_> = others.filter(|node| catalog.node_matches(&node.name, tags)).collect();
-            let readings =
-                others.iter().filter_map(|node| Some((node.name.clone(), self.memory.reading_of(node.id())?)));
+            let readings = others
+                .iter()
+                .filter_map(|node| Some((node.name.clone(), self.memory.reading_with_headroom(node.id())?)));
             let mut short: Vec<_> = readings.filter(|(_, reading)| !footprint.leaves_writes_on(*reading)).collect();
             if others.len() - short.len() < followers { short.pop() } else { None }
         })
@@ -177,21 +181,22 @@ impl Placer {
         footprint: Footprint,
         choose: impl Fn(&Catalog, BTreeSet<NodeName>) -> Result<T, NoSuitableNodes>,
     ) -> Result<T, ApiError> {
-        let short_by = |has_memory: fn(Footprint, Reading) -> bool| -> BTreeSet<NodeName> {
+        let others = |is_short: &dyn Fn(NodeId) -> bool| -> BTreeSet<NodeName> {
             self.meta.read(|catalog| {
                 let others = catalog.nodes().filter(|node| stream.replica_on(node.name.as_str()).is_none());
-                let is_short = |id| self.memory.reading_of(id).is_some_and(|reading| !has_memory(footprint, reading));
                 others.filter(|node| is_short(node.id())).map(|node| node.name.clone()).collect()
             })
         };
+        let too_full = || others(&|id| self.memory.reading_of(id).is_some_and(|it| !footprint.fits(it)));
         let without = |excluded: &BTreeSet<NodeName>| {
             self.choose_for(stream, replicas, |catalog, avoid| choose(catalog, &avoid | excluded))
         };
-        let tight = short_by(Footprint::leaves_writes_on);
+        let tight =
+            others(&|id| self.memory.reading_with_headroom(id).is_some_and(|it| !footprint.leaves_writes_on(it)));
         if tight.is_empty() {
             return without(&tight);
         }
-        without(&(&tight | &self.nodes.unreachable())).or_else(|_| without(&short_by(Footprint::fits))).or_else(|_| {
+        without(&(&tight | &self.nodes.unreachable())).or_else(|_| without(&too_full())).or_else(|_| {
             // The cause is memory only if placement succeeds without that condition.
             without(&BTreeSet::new())?;
             self.memory.budget().count_rejection(Growth::Stream);

@@ -90,9 +90,10 @@ impl NodeLimits {
     }
 }
 
-/// A [`LowSpace`], and then `file u64 | memory u64`. Older builds neither send nor read those, and count as unlimited.
+/// A [`LowSpace`], and then `file u64 | memory u64 | headroom u64`. Older builds neither send nor read those, and count
+/// as unlimited and without headroom.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct SpaceReport(pub(crate) LowSpace, pub(crate) StoreLimits);
+pub(crate) struct SpaceReport(pub(crate) LowSpace, pub(crate) StoreLimits, pub(crate) u64);
 
 impl Message for SpaceReport {
     const KIND: Kind = LowSpace::KIND;
@@ -102,7 +103,7 @@ impl Payload for SpaceReport {
     fn encode(&self) -> Bytes {
         let mut body = self.0.encode().to_vec();
         if body.len() == LOW_SPACE_BYTES {
-            body.extend([self.1.file, self.1.memory].into_iter().flat_map(u64::to_le_bytes));
+            body.extend([self.1.file, self.1.memory, self.2].into_iter().flat_map(u64::to_le_bytes));
         }
         body.into()
     }
@@ -110,7 +111,8 @@ impl Payload for SpaceReport {
     fn decode(body: Bytes) -> Result<Self, Malformed> {
         let number = |at: usize| Some(u64::from_le_bytes(*body.get(LOW_SPACE_BYTES + at..)?.first_chunk()?));
         let limits = number(0).zip(number(8)).map_or(StoreLimits::NONE, |(file, memory)| StoreLimits { file, memory });
-        Ok(Self(LowSpace::decode(body)?, limits))
+        let headroom = number(16).unwrap_or(0);
+        Ok(Self(LowSpace::decode(body)?, limits, headroom))
     }
 }
 
@@ -123,12 +125,14 @@ mod tests {
     #[test]
     fn limits_follow_the_report_that_older_builds_read() {
         let space = || LowSpace(true, Some(Reading { pressure: Pressure::High, used: 3, limit: 4, rejections: 5 }));
-        let report = SpaceReport(space(), StoreLimits { file: 7, memory: 0 });
+        let report = SpaceReport(space(), StoreLimits { file: 7, memory: 0 }, 9);
         let body = report.encode();
-        assert_eq!(body, [&space().encode()[..], &7_u64.to_le_bytes(), &[0; 8]].concat());
+        assert_eq!(body, [&space().encode()[..], &7_u64.to_le_bytes(), &[0; 8], &9_u64.to_le_bytes()].concat());
         assert_eq!(LowSpace::decode(body.clone()).unwrap(), space());
         for cut in 0..body.len() {
-            assert_eq!(SpaceReport::decode(body.slice(..cut)).unwrap().1, StoreLimits::NONE, "{cut}");
+            let SpaceReport(_, limits, headroom) = SpaceReport::decode(body.slice(..cut)).unwrap();
+            let expected = if cut < LOW_SPACE_BYTES + 16 { StoreLimits::NONE } else { report.1 };
+            assert_eq!((limits, headroom), (expected, 0), "{cut}");
         }
         assert_eq!(SpaceReport::decode(body).unwrap(), report);
     }

@@ -17,6 +17,8 @@ pub(crate) struct Memory {
     budget: Arc<MemoryBudget>,
     /// Each with the time at which its reading arrived.
     peers: Mutex<BTreeMap<NodeId, (PeerMemory, Instant)>>,
+    /// What each peer keeps free for copies of its state.
+    headroom: Mutex<BTreeMap<NodeId, u64>>,
     /// The limit on the bytes of messages in memory-backed replicas.
     pub(crate) store_max: StoreLimit,
     is_store_full: AtomicBool,
@@ -28,6 +30,7 @@ impl Memory {
             own,
             budget: Arc::clone(budget),
             peers: Mutex::default(),
+            headroom: Mutex::default(),
             is_store_full: (store_max.get() == Some(0)).into(),
             store_max,
         })
@@ -50,6 +53,18 @@ impl Memory {
     /// The reading of this node or of a connected peer.
     pub(crate) fn reading_of(&self, node: NodeId) -> Option<Reading> {
         if node == self.own { Some(Reading::of(&self.budget)) } else { self.peers.lock().get(&node)?.0.current() }
+    }
+
+    /// The same with the node's headroom counted as used, as it is when the node admits writes.
+    pub(crate) fn reading_with_headroom(&self, node: NodeId) -> Option<Reading> {
+        let headroom =
+            if node == self.own { Some(self.budget.copy_bytes()) } else { self.headroom.lock().get(&node).copied() };
+        self.reading_of(node)
+            .map(|reading| Reading { used: reading.used.saturating_add(headroom.unwrap_or(0)), ..reading })
+    }
+
+    pub(crate) fn set_headroom(&self, peer: NodeId, bytes: u64) {
+        self.headroom.lock().insert(peer, bytes);
     }
 
     /// The pressure on a node, which may be this one.

@@ -65,7 +65,7 @@ impl StreamCatalog {
         self.budget.count_rejection(Growth::Stream);
         let description = format!(
             "insufficient memory resources available: each replica needs {} MiB, which would stop all publishes on \
-             node {node} ({} of {} MiB in use); raise its memory limit or free memory",
+             node {node} ({} of {} MiB in use or kept as headroom); raise its memory limit or free memory",
             (footprint.used + footprint.headroom).div_ceil(1 << 20),
             reading.used >> 20,
             reading.limit >> 20
