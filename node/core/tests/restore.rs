@@ -6,7 +6,11 @@ use headwater_core::crc::crc32c;
 use headwater_core::durability::Durability;
 use headwater_core::frame::{Frame, FrameBuilder, FrameKind, RecordFlags};
 use headwater_core::ids::{Generation, Ordinal, StreamId, StreamSeq, Term, Timestamp};
-use headwater_core::stream::{Restoration, RestorePoint, Settings, Span, StorageKind, StreamState, stored_len};
+use headwater_core::stream::{
+    NatsImport, Restoration, RestorePoint, Settings, Span, StorageKind, StreamState, stored_len,
+};
+use headwater_nats_archive::{Message, State};
+use headwater_protocol::api::stream_config::StreamConfig;
 use serde_json::{Value, json};
 
 const STREAM: StreamId = StreamId::new(7);
@@ -73,6 +77,53 @@ fn an_archive_must_match_its_image() {
     for (image, subjects, why) in cases {
         let error = restore(&image, subjects).unwrap_err().to_string();
         assert!(error.contains(why), "{error}");
+    }
+}
+
+const SECOND: u64 = 1_000_000_000;
+const WITH_ID: &[u8] = b"NATS/1.0\r\nNats-Msg-Id: one\r\n\r\n";
+
+fn window(seconds: u64) -> Settings {
+    Settings { duplicate_window_ns: seconds * SECOND, ..Settings::default() }
+}
+
+/// A stream whose one message has an id and the time 0, restored after 100 s from an archive of nats-server.
+fn imported(window_seconds: u64) -> (StreamState, Frame) {
+    let now = Timestamp::new(100 * SECOND);
+    let (head, config) = (State::default(), StreamConfig::default());
+    let mut import = NatsImport::new(&head, STREAM, &config, window(window_seconds), now, 1 << 20).unwrap();
+    let message = Message { seq: 1, subject: b"a", headers: WITH_ID, ..Message::default() };
+    assert!(import.add_message(&message).unwrap().is_none());
+    let imported = import.finish(window(window_seconds), String::new(), now).unwrap();
+    (imported.state, imported.frame.unwrap())
+}
+
+/// Whether the state holds the id, whatever its age.
+fn has_id(state: &StreamState) -> bool {
+    state.dedup().lookup(b"one", Timestamp::ZERO, u64::MAX).is_some()
+}
+
+fn opened(image: &[u8], frame: &Frame) -> StreamState {
+    let mut state = StreamState::from_image(image).unwrap();
+    state.rebuild(frame);
+    state.finish_rebuild().unwrap();
+    state
+}
+
+#[test]
+fn a_restored_stream_opens_with_only_the_ids_that_its_restore_has_counted() {
+    for (seconds, is_kept) in [(100, false), (101, true)] {
+        let (state, frame) = imported(seconds);
+        assert_eq!(has_id(&opened(&state.image(), &frame)), is_kept, "a window of {seconds} s");
+    }
+    let (original, frame) = imported(101);
+    for (seconds, is_kept) in [(150, false), (300, true)] {
+        let now = Timestamp::new(200 * SECOND);
+        let mut restoration = Restoration::new(&original.image(), RestorePoint::default(), 1 << 20).unwrap();
+        restoration.set_duplicate_window(seconds * SECOND, now);
+        restoration.add(frame.clone()).unwrap();
+        let counted = restoration.finish(STREAM, window(seconds), String::new(), now).unwrap();
+        assert_eq!([has_id(&counted), has_id(&opened(&counted.image(), &frame))], [is_kept; 2], "{seconds} s");
     }
 }
 

@@ -68,8 +68,7 @@ class Memory(unittest.TestCase):
             self.assertRegex(error, r"long message ids, needs 6\d MiB of headroom.*duplicate window has passed")
             time.sleep(max(0, published + 3 - time.monotonic()))
             backup("restore", site.admin(), "--stream=OLD")
-            # The stream loads its ids when it opens, and expires them only once it has a leader.
-            eventually(lambda: shop.request("OTHER.x") == {"stream": "OTHER", "seq": 2})
+            self.assertEqual(shop.request("OTHER.x"), {"stream": "OTHER", "seq": 2})
 
     def test_a_replica_goes_only_to_a_node_that_can_hold_it(self):
         backup = Storage(self.enterContext(scratch()))

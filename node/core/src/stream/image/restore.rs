@@ -70,6 +70,13 @@ impl Restoration {
         &self.state.settings
     }
 
+    /// Indexes only the ids that the new stream's window has at `now`. Call it before the first frame.
+    #[doc(hidden)]
+    pub fn set_duplicate_window(&mut self, window_ns: u64, now: Timestamp) {
+        self.state.settings.duplicate_window_ns = window_ns;
+        self.state.log_time = self.state.log_time.max(now);
+    }
+
     /// The consumers, for the caller to check or drop.
     pub fn consumers_mut(&mut self) -> &mut ConsumerSet {
         &mut self.state.consumers
@@ -124,8 +131,10 @@ impl Restoration {
             state.truncate(last, last_kept.1);
         }
         state.consumers.letters.number_after(created);
+        // The opened stream loads the ids that are in the window at this time, and has no headroom for older ones.
+        state.log_time = state.log_time.max(created);
+        state.settings.duplicate_window_ns = settings.duplicate_window_ns;
         state.finish_rebuild().map_err(|_| ArchiveError::Digest)?;
-        state.dedup.expire(created, settings.duplicate_window_ns);
         let pending = state.consumers.iter().flat_map(|(_, consumer)| consumer.iter_pending());
         let dangling: Vec<StreamSeq> = pending.map(|entry| entry.seq).filter(|seq| !state.is_live(*seq)).collect();
         for seq in dangling {

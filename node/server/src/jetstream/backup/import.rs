@@ -57,7 +57,8 @@ impl Backups {
         let memory = StateMemory {
             budget: Arc::clone(&self.budget),
             turn: Arc::clone(&self.transfers.decoding),
-            were_writes_rejected: !self.budget.pressure().admits(Growth::Message),
+            may_use_reserve: !self.budget.pressure().admits(Growth::Message)
+                && lists_existing_source(&self.meta, &caller.account(), &options.config),
         };
         let start = move |work: &mut Work| {
             *work = Work::Restore(Box::new(Staging::create(&store, reserved?, caller, options, limits, memory)?));

@@ -13,7 +13,7 @@ pub(super) const CLIENT_MEMORY_DIVISOR: u64 = 64;
 /// A frame with a large message may take this share instead.
 pub(super) const FRAME_MEMORY_DIVISOR: u64 = 8;
 const MIB: u64 = 1 << 20;
-const UNACKNOWLEDGED: &str = "unacknowledged messages";
+const CONSUMERS: &str = "consumers and their unacknowledged messages";
 
 /// What a restore holds in memory at once.
 #[derive(Clone, Copy)]
@@ -52,8 +52,8 @@ pub(super) struct StateMemory {
     pub(super) budget: Arc<MemoryBudget>,
     /// One restore of the node decodes at a time, so that the next one sees what it has taken.
     pub(super) turn: Arc<Mutex<()>>,
-    /// Only a target of dead letters is restored then, and its letters free memory.
-    pub(super) were_writes_rejected: bool,
+    /// The stream is a target of dead letters, and writes were already rejected. Taking its letters frees memory.
+    pub(super) may_use_reserve: bool,
 }
 
 /// The part of a state that needs the most headroom.
@@ -68,11 +68,11 @@ impl StateMemory {
     /// `uploaded_bytes` that are about to be freed.
     pub(super) fn check_headroom(&self, cause: Cause, headroom: u64, uploaded_bytes: u64) -> Result<(), ApiError> {
         let needed = (self.budget.copy_bytes() + headroom).saturating_sub(uploaded_bytes);
-        if headroom == 0 || self.were_writes_rejected || self.budget.has_headroom(Growth::Stream, needed) {
+        if headroom == 0 || self.may_use_reserve || self.budget.has_headroom(Growth::Stream, needed) {
             return Ok(());
         }
         let (what, or_else) = match cause {
-            Cause::Consumers => (UNACKNOWLEDGED, ", or restore without consumers"),
+            Cause::Consumers => (CONSUMERS, ", or restore without consumers"),
             Cause::MessageIds => ("long message ids", ", or restore once their duplicate window has passed"),
         };
         let need = format!("{} MiB of headroom, which would stop all publishes", headroom.div_ceil(MIB));
@@ -99,7 +99,7 @@ impl StateMemory {
         let _turn = self.turn.lock();
         if !Reading::of(&self.budget).has_reserve(kept_bytes + more_bytes) {
             let need = format!("{} MiB more", (kept_bytes + more_bytes).div_ceil(MIB));
-            return Err(self.reject(UNACKNOWLEDGED, &need, ""));
+            return Err(self.reject(CONSUMERS, &need, ""));
         }
         let before = self.budget.used();
         let decoded = decode();

@@ -189,6 +189,7 @@ impl Staging {
         let restoration = self.memory.decode(decoded, encoded, || Restoration::new(image, point, share))?;
         let mut restoration = restoration.map_err(|why| self.explain(why))?;
         rules.check_stream(Some((restoration.settings(), restoration.config_json())))?;
+        restoration.set_duplicate_window(rules.settings(None).duplicate_window_ns, headwater_host::clock::now());
         let consumers = restoration.consumers_mut();
         if *no_consumers {
             consumers.drop_consumers();

@@ -202,7 +202,8 @@ impl NatsImport {
             self.state.last_ts = self.state.last_ts.max(last_ts);
         }
         let Self { mut state, is_unused, carried, consumers, now, raised_times, dead_schedules, .. } = self;
-        state.log_time = state.last_ts;
+        // The opened stream loads the ids that are in the window at this time, and has no headroom for older ones.
+        state.log_time = state.last_ts.max(created);
         state.schedules.finish_rebuild();
         // An image holds only the ids of removed messages.
         state.dedup.clear();
