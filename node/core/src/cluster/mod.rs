@@ -12,5 +12,7 @@ pub mod liveness;
 pub mod membership;
 pub mod placement;
 pub mod routes;
+#[doc(hidden)]
+pub mod shortage;
 #[cfg(test)]
 mod tests;

@@ -50,11 +50,6 @@ impl Footprint {
         let needed = node.used.saturating_add(self.used).saturating_add(self.headroom);
         Pressure::Normal.next(needed, node.limit).admits(Growth::Message)
     }
-
-    /// Whether the node can hold the replica at all.
-    pub fn fits(self, node: Reading) -> bool {
-        node.has_reserve(self.used)
-    }
 }
 
 impl Add for Footprint {

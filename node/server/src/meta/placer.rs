@@ -7,7 +7,8 @@ use headwater_core::catalog::moves::{Move, next_move};
 use headwater_core::catalog::placement::{NoSuitableNodes, PlacementRequest, place, resized};
 use headwater_core::catalog::{Catalog, NodeName, Replica, StreamEntry, StreamKey};
 use headwater_core::cluster::placement::{Conditions, no_peers, replicas_on};
-use headwater_core::ids::{NodeId, StreamId};
+use headwater_core::cluster::shortage::Shortage;
+use headwater_core::ids::StreamId;
 use headwater_core::memory::{Growth, NO_MEMORY_FOR_STREAM, Reading};
 use headwater_core::stream::Footprint;
 use headwater_protocol::api::dead_letters;
@@ -99,10 +100,7 @@ impl Placer {
 
     /// Whether `node` would still accept writes with one more replica. True if its memory is unknown.
     pub(crate) fn has_memory_for(&self, node: &NodeName, footprint: Footprint) -> bool {
-        self.nodes
-            .id_of(node)
-            .and_then(|id| self.memory.reading_with_headroom(id))
-            .is_none_or(|it| footprint.leaves_writes_on(it))
+        self.shortage(footprint, |name| name == node).unavoidable(1, 1).is_none()
     }
 
     /// A node that a new stream would need for one of its `followers`, and that would then reject writes.
@@ -113,16 +111,12 @@ impl Placer {
         footprint: Footprint,
     ) -> Option<(NodeName, Reading)> {
         let unreachable = self.nodes.unreachable();
-        self.meta.read(|catalog| {
+        let others: BTreeSet<NodeName> = self.meta.read(|catalog| {
             let others = catalog.active_nodes().filter(|node| node.id() != self.nodes.own_id());
-            let others = others.filter(|node| !unreachable.contains(&node.name));
-            let others: Vec<_> = others.filter(|node| catalog.node_matches(&node.name, tags)).collect();
-            let readings = others
-                .iter()
-                .filter_map(|node| Some((node.name.clone(), self.memory.reading_with_headroom(node.id())?)));
-            let mut short: Vec<_> = readings.filter(|(_, reading)| !footprint.leaves_writes_on(*reading)).collect();
-            if others.len() - short.len() < followers { short.pop() } else { None }
-        })
+            let names = others.map(|node| &node.name).filter(|name| !unreachable.contains(*name));
+            names.filter(|name| catalog.node_matches(name, tags)).cloned().collect()
+        });
+        self.shortage(footprint, |name| others.contains(name)).unavoidable(others.len(), followers)
     }
 
     /// Whether `node` has turned off the kind of storage that a stream's present nodes give it.
@@ -173,7 +167,15 @@ impl Placer {
         Need::of(&config.api).at_most(self.smallest_limit(stream, config.api.storage))
     }
 
-    /// Prefers nodes that would still accept writes with a new replica, and never uses one that cannot hold it.
+    fn shortage(&self, footprint: Footprint, is_candidate: impl Fn(&NodeName) -> bool) -> Shortage {
+        self.meta.read(|catalog| {
+            let readings = catalog.nodes().filter(|node| is_candidate(&node.name)).filter_map(|node| {
+                Some((node.name.clone(), self.memory.reading_of(node.id())?, self.memory.headroom_of(node.id())))
+            });
+            Shortage::of(footprint, readings)
+        })
+    }
+
     fn choose_with_memory<T>(
         &self,
         stream: &StreamEntry,
@@ -181,26 +183,9 @@ impl Placer {
         footprint: Footprint,
         choose: impl Fn(&Catalog, BTreeSet<NodeName>) -> Result<T, NoSuitableNodes>,
     ) -> Result<T, ApiError> {
-        let others = |is_short: &dyn Fn(NodeId) -> bool| -> BTreeSet<NodeName> {
-            self.meta.read(|catalog| {
-                let others = catalog.nodes().filter(|node| stream.replica_on(node.name.as_str()).is_none());
-                others.filter(|node| is_short(node.id())).map(|node| node.name.clone()).collect()
-            })
-        };
-        let too_full = || others(&|id| self.memory.reading_of(id).is_some_and(|it| !footprint.fits(it)));
-        let without = |excluded: &BTreeSet<NodeName>| {
+        let shortage = self.shortage(footprint, |name| stream.replica_on(name.as_str()).is_none());
+        shortage.place(&self.nodes.unreachable(), self.memory.budget(), |excluded| {
             self.choose_for(stream, replicas, |catalog, avoid| choose(catalog, &avoid | excluded))
-        };
-        let tight =
-            others(&|id| self.memory.reading_with_headroom(id).is_some_and(|it| !footprint.leaves_writes_on(it)));
-        if tight.is_empty() {
-            return without(&tight);
-        }
-        without(&(&tight | &self.nodes.unreachable())).or_else(|_| without(&too_full())).or_else(|_| {
-            // The cause is memory only if placement succeeds without that condition.
-            without(&BTreeSet::new())?;
-            self.memory.budget().count_rejection(Growth::Stream);
-            Err(NO_MEMORY_FOR_STREAM)
         })
     }
 

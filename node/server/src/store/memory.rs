@@ -17,7 +17,6 @@ pub(crate) struct Memory {
     budget: Arc<MemoryBudget>,
     /// Each with the time at which its reading arrived.
     peers: Mutex<BTreeMap<NodeId, (PeerMemory, Instant)>>,
-    /// What each peer keeps free for copies of its state.
     headroom: Mutex<BTreeMap<NodeId, u64>>,
     /// The limit on the bytes of messages in memory-backed replicas.
     pub(crate) store_max: StoreLimit,
@@ -55,12 +54,9 @@ impl Memory {
         if node == self.own { Some(Reading::of(&self.budget)) } else { self.peers.lock().get(&node)?.0.current() }
     }
 
-    /// The same with the node's headroom counted as used, as it is when the node admits writes.
-    pub(crate) fn reading_with_headroom(&self, node: NodeId) -> Option<Reading> {
-        let headroom =
-            if node == self.own { Some(self.budget.copy_bytes()) } else { self.headroom.lock().get(&node).copied() };
-        self.reading_of(node)
-            .map(|reading| Reading { used: reading.used.saturating_add(headroom.unwrap_or(0)), ..reading })
+    /// What a node keeps free for copies of its state.
+    pub(crate) fn headroom_of(&self, node: NodeId) -> u64 {
+        if node == self.own { self.budget.copy_bytes() } else { self.headroom.lock().get(&node).copied().unwrap_or(0) }
     }
 
     pub(crate) fn set_headroom(&self, peer: NodeId, bytes: u64) {
