@@ -88,13 +88,20 @@ impl FieldChange {
     }
 }
 
-/// `syncMode` of a JetStream configuration; `always` where the key is absent or not understood.
+/// `syncMode` of a JetStream configuration. Without the key it is `always`, or `noWait` with the async persist mode.
 pub fn sync_mode(config: &Value) -> SyncMode {
     match metadata_text(config, META_SYNC_MODE) {
         Some("interval") => SyncMode::Interval,
         Some("noWait") => SyncMode::NoWait,
+        None if has_implied_sync_mode(config) => SyncMode::NoWait,
         _ => SyncMode::Always,
     }
+}
+
+/// Whether the sync mode follows from `persist_mode: async` alone.
+#[doc(hidden)]
+pub fn has_implied_sync_mode(config: &Value) -> bool {
+    config["persist_mode"] == "async" && metadata_text(config, META_SYNC_MODE).is_none()
 }
 
 /// `syncInterval` of a JetStream configuration, in milliseconds.

@@ -6,7 +6,7 @@
 use serde_json::Value;
 
 use crate::SyncMode;
-use crate::config::{META_SYNC_MODE, is_in_memory};
+use crate::config::is_in_memory;
 use crate::wire::Durability;
 use crate::wire::streams::ListedStream;
 
@@ -38,10 +38,7 @@ impl Strength {
     /// Of a JetStream configuration.
     pub fn of(config: &Value) -> Self {
         let replicas = config["num_replicas"].as_u64().and_then(|count| usize::try_from(count).ok());
-        let (mut durability, in_memory) = (Durability::from_config(config), is_in_memory(config));
-        if config["persist_mode"] == "async" && config["metadata"][META_SYNC_MODE].is_null() {
-            durability.sync_mode = SyncMode::NoWait;
-        }
+        let (durability, in_memory) = (Durability::from_config(config), is_in_memory(config));
         Self { durability, in_memory, replicas: replicas.unwrap_or(1).max(1) }
     }
 }

@@ -223,14 +223,29 @@ fn a_stream_with_missing_voters_is_not_below_the_floor() {
     );
 }
 
-#[test]
-fn an_adopted_stream_with_the_async_persist_mode_is_in_sync_below_the_floor() {
-    let mut world = World::with(&desired_state(""), 3);
+/// An adopted stream that has `persist_mode: async` and no sync mode, and whose log has the mode of `spec`.
+fn adopted_async(spec: &str) -> World {
+    let mut world = World::with(&desired_state(spec), 3);
     let server = world.stream.as_mut().unwrap();
     server.owner.as_mut().unwrap().adopted = true;
     server.config["persist_mode"] = "async".into();
     server.config["metadata"].as_object_mut().unwrap().remove("headwater.sync_mode");
-    assert!(outcome(&world, &under("always", "")).ends_with("True/BelowMinSyncMode True/InSync"));
+    world
+}
+
+#[test]
+fn an_adopted_stream_with_the_async_persist_mode_keeps_no_wait() {
+    let world = adopted_async("syncMode: noWait");
+    assert_eq!(outcome(&world, &desired_state("")), "- True/Ready False/NotStalled True/InSync");
+    assert!(outcome(&world, &under("always", "")).contains("True/BelowMinSyncMode"));
+    assert!(outcome(&world, &under("always", "syncMode: always")).starts_with("UpdateStream"));
+}
+
+#[test]
+fn an_async_stream_that_an_earlier_release_moved_to_always_stays_there_and_meets_the_floor() {
+    let world = adopted_async("syncMode: always");
+    assert_eq!(outcome(&world, &under("always", "")), "- True/Ready False/NotStalled True/InSync");
+    assert!(outcome(&world, &desired_state("syncMode: noWait")).starts_with("UpdateStream"));
 }
 
 #[test]

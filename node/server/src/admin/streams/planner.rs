@@ -173,10 +173,10 @@ impl Planner {
     /// Plans one stream and takes the step, if there is one. Returns whether its rollout is making progress.
     async fn pass(&self, cache: &mut Cache, entry: &StreamEntry, answers: &[NodeAnswer]) -> bool {
         let (account, name) = (&entry.key.account, &entry.key.name);
-        let server = ServerStream::from(stream_report(entry));
-        let view = StreamView::Present(server.clone());
+        let view = StreamView::Present(ServerStream::from(stream_report(entry)));
         let observed = assemble(account, name, answers, view, now());
-        let planned = rollout::checked(&observed, &server, now());
+        let StreamView::Present(server) = &observed.stream else { return false };
+        let planned = rollout::checked(&observed, server, now());
         let Some(step) = &planned.step else {
             if planned.is_done() {
                 cache.settled.insert(entry.id, entry.generation);
