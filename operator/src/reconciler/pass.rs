@@ -166,10 +166,13 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         };
         let removal = counted.as_ref().and_then(|counted| counted.warning.as_deref());
         let computed = self.report(&target, &observation, &observed, &planned);
-        match &planned.step {
-            Some(step) => self.take(step, &target, &observed, &observation, computed, removal).await,
-            None => self.publish_without_step(&planned, computed).await,
-        }
+        let next = match &planned.step {
+            Some(step) => self.take(step, &target, &observed, &observation, computed, removal).await?,
+            None => self.publish_without_step(&planned, computed).await?,
+        };
+        // Nodes that still answer during a stop are about to end.
+        let is_ending = cluster.spec.is_stopped() && next.outcome == Outcome::Settled;
+        Ok(if is_ending { Next::new(Outcome::Settled, ACTIVE_POLL) } else { next })
     }
 
     /// The status, if a Restore may yet bring back the stream that is about to be created.

@@ -43,7 +43,7 @@ def _plan(kind: str, name: str, space: str, *, stalls: bool = False, **spec: Any
     return str(kubectl("headwater", "plan", "-n", space, "-f", "-", stdin=json.dumps(manifest), ok=not stalls)[0])
 
 
-def _reaches(kind: str, name: str, space: str, wanted: str, status: str, text: str = "") -> None:
+def _reaches(kind: str, name: str, space: str, wanted: str, status: str, text: str = "", seconds: float = 120) -> None:
     """`text` is in the reason or the message of the condition."""
 
     def probe() -> bool:
@@ -53,7 +53,7 @@ def _reaches(kind: str, name: str, space: str, wanted: str, status: str, text: s
         expect(is_current and seen[0] == status and text in ": ".join(seen[1:]), f"{seen}")
         return True
 
-    wait_until(120, f"{name} has {wanted}={status} {text}", probe)
+    wait_until(seconds, f"{name} has {wanted}={status} {text}", probe)
 
 
 def stops_and_starts(world: Any, *, edits: bool) -> None:
@@ -71,9 +71,10 @@ def stops_and_starts(world: Any, *, edits: bool) -> None:
     _edit(CLUSTERS, "headwater", SPACE, stopped=True)
     try:
         _reaches(CLUSTERS, "headwater", SPACE, "Ready", "False", "Stopped")
+        # The poll from before the stop stays cached for 12 s.
+        _reaches(STREAMS, "orders", SPACE, "Ready", "Unknown", "spec.stopped is true", seconds=4)
         told("headwater", "MessagesRemoved", "Warning", ["the stop removes", "CACHE (1)"], namespace=SPACE)
         expect(not world.pods(), "the status says Stopped beside a pod")
-        _reaches(STREAMS, "orders", SPACE, "Ready", "Unknown", "spec.stopped is true")
         if edits:
             _edit(CLUSTERS, "headwater", SPACE, podAnnotations={"example.com/edited": "while-stopped"})
             _reaches(CLUSTERS, "headwater", SPACE, "Ready", "False", "Stopped")

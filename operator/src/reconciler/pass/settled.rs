@@ -25,7 +25,9 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         if !is_unchanged || finalizer::decide(self.object, ClusterObject::Present) != FinalizerAction::Keep {
             return Ok(None);
         }
-        let Some(cluster) = self.cached_cluster().await.filter(|it| self.is_admitted(it)) else { return Ok(None) };
+        // The cached poll of a cluster that is being stopped may be from before the stop.
+        let cluster = self.cached_cluster().await.filter(|it| self.is_admitted(it) && !it.spec.is_stopped());
+        let Some(cluster) = cluster else { return Ok(None) };
         let Ok(mut target) = self.object.validate() else { return Ok(None) };
         target.object_mut().follow_policy(&cluster);
         let (observer, address) = (&self.context.observer, target.address());
