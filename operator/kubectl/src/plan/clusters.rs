@@ -6,11 +6,13 @@ use kube_client::api::ListParams;
 use kube_client::{Api, Error};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tokio::sync::OnceCell;
 
 use headwater_crds::{DEFAULT_CLUSTER, StreamCluster};
 use headwater_plan::cluster::Problem;
 use headwater_plan::cluster::volumes::wal_conflict;
 use headwater_plan::tenancy::Member;
+use headwater_plan::wire::pause::PausedStream;
 use headwater_plan::{NodeAnswer, Now};
 
 use super::input::{Id, Kind};
@@ -22,6 +24,18 @@ use crate::roll::now;
 pub(super) struct Nodes {
     pub(super) connection: Connection,
     pub(super) answers: Vec<NodeAnswer>,
+    paused: OnceCell<Vec<PausedStream>>,
+}
+
+impl Nodes {
+    /// The streams that are paused on the nodes. Only the first call asks a node.
+    pub(super) async fn paused(&self) -> &[PausedStream] {
+        let ask = async || {
+            let answer = self.answers.iter().find(|answer| answer.report.is_ok())?;
+            self.connection.client.full_recovery(&answer.url).await.ok()?.paused_streams
+        };
+        self.paused.get_or_init(async || ask().await.unwrap_or_default()).await
+    }
 }
 
 /// The cluster that an object is, or refers to.
@@ -100,5 +114,5 @@ impl Cluster {
 
 async fn ask(kubernetes: &Kubernetes, cluster: &StreamCluster) -> anyhow::Result<Nodes> {
     let connection = Connection::open(kubernetes, cluster).await?;
-    Ok(Nodes { answers: connection.answers().await?, connection })
+    Ok(Nodes { answers: connection.answers().await?, connection, paused: OnceCell::new() })
 }

@@ -93,9 +93,7 @@ fn stream_forecast(
 /// Whether the stream's owner is another object, and has paused it on the nodes.
 async fn is_paused_by_another(desired: &Desired, cluster: &Cluster) -> bool {
     let Ok(nodes) = &cluster.nodes else { return false };
-    let Some(answer) = nodes.answers.iter().find(|answer| answer.report.is_ok()) else { return false };
-    let report = nodes.connection.client.full_recovery(&answer.url).await.ok();
-    let mut paused = report.into_iter().flat_map(|report| report.paused_streams).flatten();
+    let mut paused = nodes.paused().await.iter();
     paused.any(|it| (&it.account, &it.name) == (&desired.account, &desired.name) && !it.owner.same(&desired.owner))
 }
 
