@@ -3,9 +3,10 @@
 use std::fmt;
 use std::time::Duration;
 
-use headwater_crds::{Condition, ConditionStatus};
+use headwater_crds::Condition;
 
 use crate::Now;
+use crate::conditions::raised;
 
 /// The type of the condition that an object has from a failed reconcile until the next good one.
 pub const RECONCILE_FAILED: &str = "ReconcileFailed";
@@ -98,7 +99,7 @@ impl Failure {
         };
         let message =
             format!("{self}. {}. The operator retries; the rest of the status may be outdated", self.advice());
-        raised(RECONCILE_FAILED, reason, message, generation, previous, now)
+        raised(RECONCILE_FAILED, reason, message, generation, previous.map_or(&[], std::slice::from_ref), now)
     }
 
     /// What an administrator can do.
@@ -158,26 +159,7 @@ pub fn kind_unavailable(
         (FORBIDDEN, format!("the operator may not list {kinds}; grant it the RBAC of its chart"))
     });
     let (reasons, messages): (Vec<&str>, Vec<String>) = of_missing.into_iter().chain(of_forbidden).unzip();
-    let previous = previous.iter().find(|condition| condition.r#type == KIND_UNAVAILABLE);
     Some(raised(KIND_UNAVAILABLE, reasons.first()?, messages.join(". "), generation, previous, now))
-}
-
-fn raised(
-    kind: &str,
-    reason: &str,
-    message: String,
-    generation: i64,
-    previous: Option<&Condition>,
-    now: Now,
-) -> Condition {
-    Condition {
-        r#type: kind.to_owned(),
-        status: ConditionStatus::True,
-        observed_generation: Some(generation),
-        last_transition_time: previous.map_or_else(|| now.to_string(), |old| old.last_transition_time.clone()),
-        reason: reason.to_owned(),
-        message,
-    }
 }
 
 #[cfg(test)]

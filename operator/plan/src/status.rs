@@ -46,7 +46,6 @@ pub(crate) use loss::has_later_loss;
 pub use loss::{acknowledged_losses, with_empty_start};
 #[doc(hidden)]
 pub use overrides::{note_owners_pause, note_partial_pause};
-pub(crate) use warnings::raised;
 #[doc(hidden)]
 pub use warnings::sharing_warning;
 pub use warnings::{copy_warning, resource_warnings, subject_warning};

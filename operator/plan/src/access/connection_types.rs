@@ -5,11 +5,12 @@
 
 use headwater_crds::conditions::AccessReason;
 use headwater_crds::user::ConnectionType;
-use headwater_crds::{Condition, ConditionStatus, StreamCluster, User};
+use headwater_crds::{Condition, StreamCluster, User};
 use toml::{Table, Value};
 
 use super::Obstacle;
 use crate::Now;
+use crate::conditions::raised_on;
 
 pub(super) const KEY: &str = "connection_types";
 const LOGINS_WITHHELD: &str = "LoginsWithheld";
@@ -73,13 +74,5 @@ pub fn withheld_logins(own_file: &str, format_level: i32) -> Option<String> {
 
 /// The condition with that message. It only warns, so it hides no outage and holds up neither a rollout nor scaling.
 pub fn withheld_warning(cluster: &StreamCluster, message: String, now: Now) -> Condition {
-    let known = cluster.status.iter().flat_map(|status| &status.conditions).find(|old| old.r#type == LOGINS_WITHHELD);
-    Condition {
-        r#type: LOGINS_WITHHELD.to_owned(),
-        status: ConditionStatus::True,
-        observed_generation: Some(cluster.metadata.generation.unwrap_or(0)),
-        last_transition_time: known.map_or_else(|| now.to_string(), |old| old.last_transition_time.clone()),
-        reason: "FormatLevelTooLow".to_owned(),
-        message,
-    }
+    raised_on(cluster, LOGINS_WITHHELD, "FormatLevelTooLow", message, now)
 }

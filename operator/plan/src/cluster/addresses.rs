@@ -4,7 +4,7 @@ use headwater_crds::conditions::Warning;
 use headwater_crds::{Condition, StreamCluster, StreamClusterSpec, StreamClusterStatus};
 
 use crate::Now;
-use crate::status::raised;
+use crate::conditions::raised_on;
 use crate::wire::NodesReport;
 
 /// Replaces the placeholders of `spec.podServices`.
@@ -69,8 +69,5 @@ pub fn certificate_warning(
         missing.join(", "),
         advertised.field
     );
-    let previous = cluster.status.as_ref().map_or(&[][..], |status| &status.conditions);
-    let generation = cluster.metadata.generation.unwrap_or(0);
-    (!missing.is_empty())
-        .then(|| raised(Warning::AddressNotInCertificate, "HostMissing", message, generation, previous, now))
+    (!missing.is_empty()).then(|| raised_on(cluster, Warning::AddressNotInCertificate, "HostMissing", message, now))
 }

@@ -155,20 +155,12 @@ fn judge(answers: &[NodeAnswer], token: Result<(), &TokenProblem>) -> Verdict {
         .filter_map(|answer| Some(format!("{}: {}", answer.name, answer.report.as_ref().err()?)))
         .collect();
     let answering = answers.len() - silent.len();
-    if answering * 2 <= answers.len() {
+    let has_majority = answering * 2 > answers.len();
+    if !has_majority || !silent.is_empty() {
         let text = format!("{answering} of {} nodes answer; {}", answers.len(), silent.join("; "));
-        let reason = ClusterReason::Unreachable.as_str();
+        let reason = if has_majority { ClusterReason::NodesMissing } else { ClusterReason::Unreachable }.as_str();
         return Verdict {
-            ready: (ConditionStatus::False, reason, text.clone()),
-            reconciling: Some((reason, text)),
-            stalled: None,
-        };
-    }
-    if !silent.is_empty() {
-        let text = format!("{answering} of {} nodes answer; {}", answers.len(), silent.join("; "));
-        let reason = ClusterReason::NodesMissing.as_str();
-        return Verdict {
-            ready: (ConditionStatus::True, reason, text.clone()),
+            ready: (ConditionStatus::from_bool(has_majority), reason, text.clone()),
             reconciling: Some((reason, text)),
             stalled: None,
         };

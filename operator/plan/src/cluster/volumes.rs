@@ -17,8 +17,8 @@ use headwater_crds::{ClusterReason, Condition, StreamCluster};
 
 use crate::Now;
 use crate::cluster::Problem;
+use crate::conditions::raised_on;
 use crate::scale::{self, ScaleStep};
-use crate::status::raised;
 use crate::wire::NodesReport;
 
 #[doc(hidden)]
@@ -151,12 +151,10 @@ impl VolumePlan {
 
     /// The conditions that warn of the volumes.
     pub fn conditions(&self, cluster: &StreamCluster, now: Now) -> Vec<Condition> {
-        let previous = cluster.status.as_ref().map_or(&[][..], |status| &status.conditions);
-        let generation = cluster.metadata.generation.unwrap_or(0);
         let mut conditions: Vec<Condition> = Vec::new();
         for (warning, reason, message) in &self.warnings {
             if conditions.iter().all(|known| known.r#type != warning.as_str()) {
-                conditions.push(raised(*warning, reason, message.clone(), generation, previous, now));
+                conditions.push(raised_on(cluster, warning, reason, message.clone(), now));
             }
         }
         conditions

@@ -5,7 +5,8 @@ use headwater_crds::conditions::Warning;
 use headwater_crds::{Condition, ConditionStatus, ConditionType, ConsumerStatus, Reason};
 
 use super::{DesiredConsumer, ObservedConsumer, lag, text};
-use crate::status::{INDEX_WRITE_LAG_MS, INDEX_WRITE_STEADY_MS, raised};
+use crate::conditions::raised;
+use crate::status::{INDEX_WRITE_LAG_MS, INDEX_WRITE_STEADY_MS};
 use crate::wording::{Kind, wording};
 use crate::{Now, Plan, Step, StreamView, WaitingOn, removal};
 

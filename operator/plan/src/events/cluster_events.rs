@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use headwater_crds::conditions::find;
 use headwater_crds::{ClusterOperation, ClusterOperationType, ConditionStatus, ConditionType, StreamClusterStatus};
 
 use crate::Now;
+use crate::conditions::became;
 use crate::events::Reason;
 use crate::roll::{Decision, RollStep};
 use crate::scale::ScaleStep;
@@ -126,27 +126,14 @@ pub fn between(old: &StreamClusterStatus, new: &StreamClusterStatus) -> Vec<Clus
         let note = format!("revision {} failed on {}: {}", failed.revision, failed.pod, failed.message);
         events.push(ClusterEvent::of(&failed.pod, Reason::CanaryFailed, note));
     }
-    if let Some(why) = became(old, new, ConditionType::Stalled, ConditionStatus::True) {
+    if let Some(why) = became(&old.conditions, &new.conditions, ConditionType::Stalled, ConditionStatus::True) {
         events.push(ClusterEvent::new(Reason::Stalled, why));
     }
-    let complete = became(old, new, ConditionType::RolloutComplete, ConditionStatus::True);
+    let complete = became(&old.conditions, &new.conditions, ConditionType::RolloutComplete, ConditionStatus::True);
     if let Some(why) = complete.filter(|_| before.is_some()) {
         events.push(ClusterEvent::new(Reason::RollCompleted, why));
     }
     events
-}
-
-/// The condition's message, if it now has that status and either its status or its reason has changed.
-fn became(
-    old: &StreamClusterStatus,
-    new: &StreamClusterStatus,
-    kind: ConditionType,
-    answer: ConditionStatus,
-) -> Option<String> {
-    let condition = find(&new.conditions, kind).filter(|condition| condition.status == answer)?;
-    let before = find(&old.conditions, kind);
-    let same = before.is_some_and(|before| before.status == answer && before.reason == condition.reason);
-    (!same).then(|| condition.message.clone())
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use headwater_crds::{
 };
 use serde_json::{Value, json};
 
+use crate::conditions;
 use crate::events::Reason;
 use crate::preview::stream::durability_of;
 use crate::status::{has_later_loss, shows_in_memory};
@@ -69,13 +70,14 @@ fn was_synced(published: Option<&StreamStatus>, generation: i64) -> bool {
 
 /// Events that follow from the difference of two statuses, in a fixed order.
 pub fn between(old: &StreamStatus, new: &StreamStatus) -> Vec<(Reason, String)> {
+    let became = |kind, answer| conditions::became(&old.conditions, &new.conditions, kind, answer);
     let mut events = Vec::new();
-    if let Some(message) = became(old, new, ConditionType::Ready, ConditionStatus::False)
+    if let Some(message) = became(ConditionType::Ready, ConditionStatus::False)
         && reason_of(new, ConditionType::Ready) == Some(headwater_crds::Reason::ClusterNotFound.as_str())
     {
         events.push((Reason::ClusterNotFound, message));
     }
-    if let Some(message) = became(old, new, ConditionType::Stalled, ConditionStatus::True) {
+    if let Some(message) = became(ConditionType::Stalled, ConditionStatus::True) {
         let refused = headwater_crds::Reason::AdoptionRefused.as_str();
         let reason = if reason_of(new, ConditionType::Stalled) == Some(refused) {
             Reason::AdoptionRefused
@@ -86,7 +88,7 @@ pub fn between(old: &StreamStatus, new: &StreamStatus) -> Vec<(Reason, String)> 
     }
     let [lost_before, lost] = [old, new].map(|status| find(&status.conditions, ConditionType::DataLost));
     let lost_again = lost.filter(|lost| lost_before.is_some_and(|before| has_later_loss(before, lost)));
-    let loss = became(old, new, ConditionType::DataLost, ConditionStatus::True);
+    let loss = became(ConditionType::DataLost, ConditionStatus::True);
     events.extend(loss.or_else(|| Some(lost_again?.message.clone())).map(|message| (Reason::DataLost, message)));
     events.extend(weakening(old, new).map(|note| (Reason::PromiseWeakened, note)));
     for replica in &new.replicas {
@@ -130,7 +132,7 @@ pub fn between(old: &StreamStatus, new: &StreamStatus) -> Vec<(Reason, String)> 
         events.push((Reason::RollBlocked, message.unwrap_or_default()));
     }
     if is(old, ConditionType::Recovered, ConditionStatus::False)
-        && let Some(message) = became(old, new, ConditionType::Recovered, ConditionStatus::True)
+        && let Some(message) = became(ConditionType::Recovered, ConditionStatus::True)
     {
         events.push((Reason::Recovered, message));
     }
@@ -156,14 +158,6 @@ fn of_phase(replica: &ReplicaStatus) -> Option<(Reason, String)> {
     };
     let why = replica.message.as_ref().map_or_else(String::new, |why| format!(": {why}"));
     Some((reason, format!("{} is {}{why}", replica.node, replica.phase.as_str())))
-}
-
-/// The condition's message, if it now has that status and either its status or its reason has changed.
-fn became(old: &StreamStatus, new: &StreamStatus, kind: ConditionType, answer: ConditionStatus) -> Option<String> {
-    let condition = find(&new.conditions, kind).filter(|condition| condition.status == answer)?;
-    let before = find(&old.conditions, kind);
-    let same = before.is_some_and(|before| before.status == answer && before.reason == condition.reason);
-    (!same).then(|| condition.message.clone())
 }
 
 fn is(status: &StreamStatus, kind: ConditionType, answer: ConditionStatus) -> bool {

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use headwater_crds::conditions::Warning;
 use headwater_crds::{Condition, ConditionType, StreamCluster};
 
-use super::{Report, raised};
-use crate::conditions::holding;
+use super::Report;
+use crate::conditions::{holding, raised, raised_on};
 use crate::floor::{self, ClusterFloor, Floor, Shortfall, Strength, Violation};
 use crate::wire::GroupReport;
 use crate::wire::streams::ListedStream;
@@ -52,8 +52,7 @@ pub fn cluster_floor_warning<'a>(
     let first: Vec<&str> = names.iter().take(NAMES_MAX).map(String::as_str).collect();
     let more = if names.len() > NAMES_MAX { " and others" } else { "" };
     let message = format!("{streams} weaker than {}: {}{more}", limits.join(" or "), first.join(", "));
-    let previous = cluster.status.as_ref().map_or(&[][..], |status| &status.conditions);
-    Some(raised(Warning::BelowFloor, reason, message, cluster.metadata.generation.unwrap_or(0), previous, now))
+    Some(raised_on(cluster, Warning::BelowFloor, reason, message, now))
 }
 
 impl Report<'_> {

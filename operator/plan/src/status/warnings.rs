@@ -2,10 +2,11 @@
 //! They are present only while true, and do not affect `Ready`.
 
 use headwater_crds::conditions::Warning;
-use headwater_crds::{Condition, ConditionStatus, StreamCluster, StreamStatus};
+use headwater_crds::{Condition, StreamCluster, StreamStatus};
 use headwater_protocol::subject::likely_mistake;
 
 use crate::Now;
+use crate::conditions::{raised, raised_on};
 use crate::tenancy::has_local_operator;
 use crate::wire::NodeResources;
 
@@ -57,28 +58,7 @@ pub fn sharing_warning(cluster: &StreamCluster, now: Now) -> Option<Condition> {
     }
     let message = "spec.allowedNamespaces has no effect, because this cluster's operator watches only one namespace; \
                    replace it with an operator without watch.namespace";
-    let previous = cluster.status.as_ref().map_or(&[][..], |status| &status.conditions);
-    let generation = cluster.metadata.generation.unwrap_or(0);
-    Some(raised(Warning::SharingIncomplete, "NamespacesNotWatched", message.to_owned(), generation, previous, now))
-}
-
-pub(crate) fn raised(
-    warning: Warning,
-    reason: &str,
-    message: String,
-    generation: i64,
-    previous: &[Condition],
-    now: Now,
-) -> Condition {
-    let known = previous.iter().find(|old| old.r#type == warning.as_str());
-    Condition {
-        message,
-        r#type: warning.to_string(),
-        status: ConditionStatus::True,
-        observed_generation: Some(generation),
-        last_transition_time: known.map_or_else(|| now.to_string(), |old| old.last_transition_time.clone()),
-        reason: reason.to_owned(),
-    }
+    Some(raised_on(cluster, Warning::SharingIncomplete, "NamespacesNotWatched", message.to_owned(), now))
 }
 
 fn memory(nodes: &[(&str, NodeResources)]) -> Option<String> {

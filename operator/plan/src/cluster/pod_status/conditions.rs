@@ -190,25 +190,20 @@ fn recovered(answers: &[NodeAnswer], numbers: Numbers) -> Answer {
 
 fn rollout(found: Findings<'_>, decision: &Decision) -> Answer {
     let stopped = found.problem.is_some_and(|problem| !problem.spares_template());
+    let blocked = |why| (ConditionStatus::False, ClusterReason::RollBlocked.as_str(), why);
+    let problem = || found.problem.map(|problem| problem.why.clone()).unwrap_or_default();
     match &decision.step {
         RollStep::Done if !stopped => {
             (ConditionStatus::True, ClusterReason::Updated.as_str(), "every pod matches the spec".to_owned())
         }
-        RollStep::Done => {
-            let why = found.problem.map(|problem| problem.why.clone()).unwrap_or_default();
-            (ConditionStatus::False, ClusterReason::RollBlocked.as_str(), why)
-        }
+        RollStep::Done => blocked(problem()),
         // Only a missing StatefulSet has neither.
         RollStep::Wait { .. } if found.view.revision.is_none() && found.view.replicas == 0 => {
             let cause = found.problem.map(|problem| format!(": {}", problem.why)).unwrap_or_default();
-            let why = format!("the StatefulSet has not been created{cause}");
-            (ConditionStatus::False, ClusterReason::RollBlocked.as_str(), why)
+            blocked(format!("the StatefulSet has not been created{cause}"))
         }
         // The StatefulSet has no revision because the operator leaves it alone.
-        RollStep::Wait { .. } if stopped && found.view.revision.is_none() => {
-            let why = found.problem.map(|problem| problem.why.clone()).unwrap_or_default();
-            (ConditionStatus::False, ClusterReason::RollBlocked.as_str(), why)
-        }
+        RollStep::Wait { .. } if stopped && found.view.revision.is_none() => blocked(problem()),
         RollStep::Wait { why } => {
             let restarting = decision.operation.as_ref().is_some_and(|operation| operation.pod.is_some());
             let reason = match found.view.settings.paused {
