@@ -3,15 +3,12 @@
 //! kube-runtime's `Controller` reconciles only objects that exist, and the cluster that a User names may not.
 
 use std::collections::HashMap;
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use k8s_openapi::NamespaceResourceScope;
 use kube_runtime::{WatchStreamExt as _, reflector, watcher};
-use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tracing::{debug, warn};
@@ -21,6 +18,7 @@ use headwater_crds::{Account, Condition, User};
 use super::user_secret::Checks;
 use super::{failures, pass};
 use crate::kubernetes::watches::{self, Guarded};
+use crate::kubernetes::writes::Namespaced;
 use crate::kubernetes::{calls, served};
 use crate::observer::ClusterKey;
 use crate::reconciler::context::Context;
@@ -52,10 +50,7 @@ pub(crate) async fn run(context: Arc<Context>, stop: watch::Receiver<bool>) {
     }
 }
 
-async fn follow<K>(context: &Context, kind: Kind, conditions: fn(&K) -> Option<&[Condition]>)
-where
-    K: Input<Scope = NamespaceResourceScope> + Debug + DeserializeOwned,
-{
+async fn follow<K: Input + Namespaced>(context: &Context, kind: Kind, conditions: fn(&K) -> Option<&[Condition]>) {
     served::until_listable(context.api::<K>()).await;
     let (reader, writer) = reflector::store::<Guarded<K>>();
     context.metrics.census.follow(kind, reader.clone(), conditions);

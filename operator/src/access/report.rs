@@ -1,11 +1,5 @@
 //! Finishes one object after the auth file is stored: a User's Secret, then the status.
 
-use std::fmt::Debug;
-
-use k8s_openapi::NamespaceResourceScope;
-use kube_client::Resource;
-use serde::de::DeserializeOwned;
-
 use headwater_crds::conditions::{AccessReason, find};
 use headwater_crds::{AccessStatus, Account, ConditionType, StreamCluster, User};
 use headwater_plan::access::{Obstacle, Progress, Report, Verdict, conditions};
@@ -16,7 +10,7 @@ use headwater_plan::tenancy::Member as _;
 use super::secrets::Refusal;
 use super::user_secret::{Check, UserSecrets};
 use crate::clock::now;
-use crate::kubernetes::writes::write_status;
+use crate::kubernetes::writes::{Namespaced, write_status};
 use crate::reconciler::context::Context;
 use crate::reconciler::failure_condition::without;
 use crate::telemetry::metrics::Kind;
@@ -63,7 +57,7 @@ impl Reporter<'_> {
         self.publish(Kind::User, user, &published, report, (user.login(), account, secret), &subjects).await
     }
 
-    async fn publish<K>(
+    async fn publish<K: Namespaced>(
         &self,
         kind: Kind,
         object: &K,
@@ -71,10 +65,7 @@ impl Reporter<'_> {
         Report { entry, obstacle, .. }: Report,
         (name, account, secret_name): (String, Option<String>, Option<String>),
         subjects: &[&str],
-    ) -> kube_client::Result<()>
-    where
-        K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + DeserializeOwned + Clone + Debug,
-    {
+    ) -> kube_client::Result<()> {
         let observed_generation = object.meta().generation;
         let generation = observed_generation.unwrap_or(0);
         let mut conditions = conditions(obstacle.as_ref(), generation, &published.conditions, now());

@@ -1,22 +1,19 @@
 //! Watches StreamClusters and their Kubernetes objects, polls their nodes, and publishes their status.
 
 use std::convert::Infallible;
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
-use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Pod, Service, ServiceAccount};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use kube_client::core::{PartialObjectMeta, Resource};
-use kube_client::{Api, ResourceExt as _};
+use kube_client::core::PartialObjectMeta;
+use kube_client::{Api, Resource as _, ResourceExt as _};
 use kube_runtime::controller::{Action, Config, Controller};
 use kube_runtime::reflector::{self, ObjectRef};
 use kube_runtime::{Predicate as _, WatchStreamExt as _, predicates, watcher};
-use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{debug, info};
@@ -28,7 +25,7 @@ use headwater_plan::events::Reason;
 use crate::clock::now;
 use crate::cluster::pass;
 use crate::kubernetes::watches::{self, Guarded};
-use crate::kubernetes::writes::{write_status, write_status_at};
+use crate::kubernetes::writes::{Namespaced, write_status, write_status_at};
 use crate::reconciler::claim::Claim;
 use crate::reconciler::context::Context;
 use crate::reconciler::failure_condition::Reported as _;
@@ -84,10 +81,9 @@ pub(crate) async fn run(context: Arc<Context>, stop: watch::Receiver<bool>) {
 }
 
 /// Watches one kind of the objects that the operator creates for clusters, for changes and deletions.
-fn parts<K>(context: &Context) -> impl Stream<Item = watcher::Result<PartialObjectMeta<K>>> + Send + 'static
-where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned + Send + 'static,
-{
+fn parts<K: Namespaced + Send + 'static>(
+    context: &Context,
+) -> impl Stream<Item = watcher::Result<PartialObjectMeta<K>>> + Send + 'static {
     let (label, value) = resources::MANAGED_BY;
     let ours = watcher::Config::default().labels(&format!("{label}={value}"));
     watches::watch(context.api::<PartialObjectMeta<K>>(), ours).touched_objects()

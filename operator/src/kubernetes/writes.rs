@@ -19,17 +19,28 @@ pub(crate) const FIELD_MANAGER: &str = "headwater-operator";
 /// Field manager of the condition `ReconcileFailed`.
 const FAILURE_MANAGER: &str = "headwater-operator-failures";
 
+/// A kind whose objects live in a namespace, and can be read and patched.
+pub(crate) trait Namespaced:
+    Resource<DynamicType = (), Scope = NamespaceResourceScope> + DeserializeOwned + Clone + Debug
+{
+}
+
+impl<K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + DeserializeOwned + Clone + Debug> Namespaced
+    for K
+{
+}
+
 /// Applies the whole status that this operator owns. Fields that it no longer contains are removed.
 ///
 /// The UID is a precondition, so that a recreated object does not get its predecessor's status.
 ///
 /// # Errors
 /// The API server's.
-pub(crate) async fn write_status<K, S>(client: &Client, object: &K, status: &S) -> kube_client::Result<()>
-where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + DeserializeOwned + Clone + Debug,
-    S: Serialize,
-{
+pub(crate) async fn write_status(
+    client: &Client,
+    object: &impl Namespaced,
+    status: &impl Serialize,
+) -> kube_client::Result<()> {
     patch_status(client, object, status, json!({"uid": object.uid()})).await
 }
 
@@ -37,20 +48,21 @@ where
 ///
 /// # Errors
 /// The API server's; 409 when the object changed.
-pub(crate) async fn write_status_at<K, S>(client: &Client, object: &K, status: &S) -> kube_client::Result<()>
-where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + DeserializeOwned + Clone + Debug,
-    S: Serialize,
-{
+pub(crate) async fn write_status_at(
+    client: &Client,
+    object: &impl Namespaced,
+    status: &impl Serialize,
+) -> kube_client::Result<()> {
     let exactly = json!({"uid": object.uid(), "resourceVersion": object.resource_version()});
     patch_status(client, object, status, exactly).await
 }
 
-async fn patch_status<K, S>(client: &Client, object: &K, status: &S, metadata: Value) -> kube_client::Result<()>
-where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + DeserializeOwned + Clone + Debug,
-    S: Serialize,
-{
+async fn patch_status<K: Namespaced>(
+    client: &Client,
+    object: &K,
+    status: &impl Serialize,
+    metadata: Value,
+) -> kube_client::Result<()> {
     let api: Api<K> = Api::namespaced(client.clone(), &object.namespace().unwrap_or_default());
     let patch = json!({
         "apiVersion": K::api_version(&()),
@@ -102,10 +114,7 @@ pub(crate) async fn write_failure(
 ///
 /// # Errors
 /// The API server's; 409 when the object changed, 404 when it is gone.
-pub(crate) async fn set_finalizer<K>(client: &Client, object: &K, wanted: bool) -> kube_client::Result<()>
-where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + DeserializeOwned + Clone + Debug,
-{
+pub(crate) async fn set_finalizer<K: Namespaced>(client: &Client, object: &K, wanted: bool) -> kube_client::Result<()> {
     let api: Api<K> = Api::namespaced(client.clone(), &object.namespace().unwrap_or_default());
     let mut finalizers: Vec<&str> =
         object.finalizers().iter().map(String::as_str).filter(|name| *name != STREAM_FINALIZER).collect();

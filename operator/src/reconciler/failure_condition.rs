@@ -5,14 +5,11 @@
 
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
-use std::fmt::Debug;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use k8s_openapi::NamespaceResourceScope;
-use kube_client::{Resource, ResourceExt as _};
-use serde::de::DeserializeOwned;
+use kube_client::ResourceExt as _;
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -23,7 +20,7 @@ use headwater_plan::failure::{Failure, RECONCILE_FAILED};
 use headwater_plan::wording::wording;
 
 use crate::clock::now;
-use crate::kubernetes::writes::{DynamicRef, code, write_failure};
+use crate::kubernetes::writes::{DynamicRef, Namespaced, code, write_failure};
 use crate::reconciler::claim::Claim;
 use crate::reconciler::context::Context;
 use crate::telemetry::metrics::Kind;
@@ -35,9 +32,7 @@ const CACHE_LAG_MAX: Duration = Duration::from_secs(120);
 const WITHDRAWALS_AT_ONCE: usize = 32;
 
 /// A kind that can have the condition.
-pub(crate) trait Reported:
-    Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned + Send + Sync
-{
+pub(crate) trait Reported: Namespaced + Send + Sync {
     const LABEL: Kind;
 
     fn failure(&self) -> Option<&Condition>;
