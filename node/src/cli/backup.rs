@@ -7,7 +7,6 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use headwater_admin_client::AdminClient;
 use headwater_backup::{
     self as backup, BackupId, Cluster, Location, Pruned, Reason, Repository, Restoration, RestorePlan, Result,
     Retention, S3Credentials, S3Options, Selection,
@@ -20,7 +19,7 @@ use serde_json::json;
 pub(crate) use self::args::BackupArgs;
 use self::args::{ClusterArgs, CreateArgs, Credentials, RestoreArgs, RetentionArgs, StorageArgs, Verb};
 use self::output::Output;
-use super::recover::read_token;
+use super::recover::admin_client;
 use super::recovery::base_url;
 
 const PERMANENT_FAILURE: u8 = 3;
@@ -146,9 +145,7 @@ impl StorageArgs {
 
 impl ClusterArgs {
     fn connect(self, storage: &StorageArgs) -> Result<(Cluster, Selection)> {
-        let token = self.admin_token_file.as_deref().map(read_token).transpose();
-        let client = token
-            .and_then(|token| Ok(AdminClient::new(token)?))
+        let client = admin_client(self.admin_token_file.as_deref())
             .map_err(|error| Reason::Rejected.error(format_args!("{error:#}")))?;
         Ok((
             Cluster::new(client, base_url(&self.url)).with_request_timeout(storage.request_timeout),

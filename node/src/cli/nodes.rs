@@ -9,7 +9,7 @@ use headwater_plan::wire::{CatalogueRole, FenceRequest, MemoryReport, NodeMemory
 use headwater_protocol::count::counted;
 
 use super::home;
-use super::recover::read_token;
+use super::recover::admin_client;
 use super::recovery::base_url;
 use crate::cli::planner::{AdminClient, ClientError};
 
@@ -64,8 +64,7 @@ enum Change {
 }
 
 pub(crate) async fn run(args: NodesArgs) -> anyhow::Result<ExitCode> {
-    let token = args.admin_token_file.as_deref().map(read_token).transpose()?;
-    let (client, url) = (AdminClient::new(token)?, base_url(&args.url));
+    let (client, url) = (admin_client(args.admin_token_file.as_deref())?, base_url(&args.url));
     if let Some(change) = &args.change {
         apply_change(&client, &url, change).await?;
     }

@@ -58,8 +58,7 @@ pub(crate) struct RecoverArgs {
 }
 
 pub(crate) async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
-    let token = args.admin_token_file.as_deref().map(read_token).transpose()?;
-    let client = AdminClient::new(token)?;
+    let client = admin_client(args.admin_token_file.as_deref())?;
     let url = base_url(&args.url);
     let mut done = true;
     if args.catalog || args.all {
@@ -80,14 +79,16 @@ pub(crate) async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
     Ok(if done { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-pub(super) fn read_token(path: &str) -> anyhow::Result<AdminToken> {
+/// A client with the token of `--admin-token-file`, if that is given.
+pub(super) fn admin_client(token_file: Option<&str>) -> anyhow::Result<AdminClient> {
+    let Some(path) = token_file else { return Ok(AdminClient::new(None)?) };
     let flag = || format!("--admin-token-file {path:?}");
     let bytes = headwater_admin_client::files::read(path.as_ref()).with_context(flag)?;
     let (token, warnings) = AdminToken::with_warnings(&bytes).with_context(flag)?;
     for warning in warnings {
         eprintln!("headwater: warning: {}: {warning}", flag());
     }
-    Ok(token)
+    Ok(AdminClient::new(Some(token))?)
 }
 
 /// The streams' groups on the nodes that answer.

@@ -19,7 +19,7 @@ use serde_json::json;
 
 use super::home;
 use crate::cli::planner::{AdminClient, Member};
-use crate::cli::recover::read_token;
+use crate::cli::recover::admin_client;
 
 /// The interval of `--watch`.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -75,7 +75,7 @@ impl Seen<FullReport> {
 }
 
 pub(crate) async fn run(args: RecoveryArgs) -> anyhow::Result<ExitCode> {
-    let client = AdminClient::new(args.admin_token_file.as_deref().map(read_token).transpose()?)?;
+    let client = admin_client(args.admin_token_file.as_deref())?;
     if args.history {
         return history::run(&client, &args).await;
     }
