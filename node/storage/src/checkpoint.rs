@@ -33,8 +33,8 @@ use bytes::Bytes;
 use headwater_core::ids::{GroupId, LogIndex, LogPosition, StreamId, Term};
 
 pub use crate::block_number::BlockNumber;
-use crate::disk::{Disk, publish_with, read_file};
-use crate::envelope::{Fields, FileError, header, put_bytes, unseal};
+use crate::disk::{Disk, publish_with};
+use crate::envelope::{Fields, FileError, header, put_bytes, read_if_exists, unseal};
 
 const STREAM_MAGIC: &[u8; 8] = b"HWSTRCKP";
 const META_MAGIC: &[u8; 8] = b"HWMETCKP";
@@ -158,7 +158,7 @@ impl Checkpoint {
     /// If the disk fails or the file is damaged.
     pub fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, FileError> {
         let path = Self::path(dir);
-        load(disk, &path)?.map(|bytes| Self::decode(&path, bytes)).transpose()
+        read_if_exists(disk, &path)?.map(|bytes| Self::decode(&path, bytes)).transpose()
     }
 
     /// Atomically replaces the stream's checkpoint: a crash leaves either the old one or the new one. Durable on
@@ -236,7 +236,7 @@ impl MetaCheckpoint {
     /// If the disk fails or the file is damaged.
     pub fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, FileError> {
         let path = dir.join(CHECKPOINT_FILE);
-        load(disk, &path)?.map(|bytes| Self::decode(&path, bytes)).transpose()
+        read_if_exists(disk, &path)?.map(|bytes| Self::decode(&path, bytes)).transpose()
     }
 
     /// Atomically replaces the checkpoint in `dir`, which must exist. The catalog's Raft log must first be synced up to
@@ -261,18 +261,10 @@ fn position(fields: &mut Fields<'_>) -> Result<LogPosition, FileError> {
     Ok(position)
 }
 
-fn load(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, FileError> {
-    match read_file(disk, path) {
-        Ok(bytes) => Ok(Some(bytes)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(FileError::io("read", path, error)),
-    }
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::disk::SimDisk;
+    use crate::disk::{SimDisk, read_file};
     use crate::envelope::seal;
 
     pub(crate) fn sample() -> Checkpoint {

@@ -270,12 +270,8 @@ pub(crate) fn publish_with(
 ) -> io::Result<()> {
     let dir = path.parent().ok_or_else(|| io::Error::other("a published file needs a directory"))?;
     let temp = &temp_of(path);
-    match disk.remove(temp) {
-        // A crash between create and rename left this file, which was never valid.
-        Ok(()) => {}
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(error),
-    }
+    // A crash between create and rename may have left this file, which was never valid.
+    ignore_missing(disk.remove(temp))?;
     let file = disk.create(temp)?;
     write(&*file)?;
     file.sync_data()?;

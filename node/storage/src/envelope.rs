@@ -16,6 +16,8 @@ use bytes::Bytes;
 use headwater_core::codec::{SharedReader, u32_at, u64_at};
 use headwater_core::crc::{crc32c, crc32c_append};
 
+use crate::disk::{Disk, read_file};
+
 pub(crate) const CRC_AT: usize = 12;
 pub(crate) const BODY_AT: usize = 24;
 
@@ -101,6 +103,15 @@ impl FileError {
 
     pub(crate) fn damaged(path: &Path, offset: u64, expected: impl Into<String>, found: impl Into<String>) -> Self {
         Self::Damaged { path: path.to_owned(), offset, expected: expected.into(), found: found.into() }
+    }
+}
+
+/// Reads a whole file; `None` if there is none.
+pub(crate) fn read_if_exists(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, FileError> {
+    match read_file(disk, path) {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(FileError::io("read", path, error)),
     }
 }
 

@@ -6,12 +6,11 @@
 //! and overwritten in place. The note takes effect as soon as it is in the page cache, because the next start reads it
 //! from there. A reboot or remount can lose an unsynced note, but the start then assumes a power loss anyway.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::disk::{Disk, DiskFile, read_file};
-use crate::envelope::FileError;
+use crate::disk::{Disk, DiskFile};
+use crate::envelope::{FileError, read_if_exists};
 
 /// Name of the file in the store directory.
 pub const FAILURE_NOTE_FILE: &str = "log-failed";
@@ -32,10 +31,7 @@ impl FailureNote {
     /// Whatever the disk reports.
     pub fn open(disk: &dyn Disk, store: &Path) -> Result<(Self, Option<String>), FileError> {
         let path = store.join(FAILURE_NOTE_FILE);
-        let found = match read_file(disk, &path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            found => Some(found.map_err(|error| FileError::io("read", &path, error))?),
-        };
+        let found = read_if_exists(disk, &path)?;
         let opened = if found.is_some() { disk.open(&path) } else { disk.create(&path) };
         let this = Self { file: opened.map_err(|error| FileError::io("open", &path, error))?, path };
         if found.as_ref().is_none_or(|bytes| bytes.len() < LEN) {
@@ -76,7 +72,7 @@ pub(crate) fn noted(bytes: &[u8]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::{Fault, SimDisk};
+    use crate::disk::{Fault, SimDisk, read_file};
 
     #[test]
     fn a_note_stays_until_it_is_cleared() {

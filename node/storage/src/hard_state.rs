@@ -16,8 +16,8 @@ use headwater_core::ids::Timestamp;
 use headwater_core::recovery::Doubts;
 use serde::{Deserialize, Serialize};
 
-use crate::disk::{Disk, LockGuard, publish, read_file};
-use crate::envelope::FileError;
+use crate::disk::{Disk, LockGuard, publish};
+use crate::envelope::{FileError, read_if_exists};
 use crate::failure_note::FAILURE_NOTE_FILE;
 use crate::signed_json;
 
@@ -103,11 +103,7 @@ impl HardState {
     /// If the disk fails or the file is damaged.
     pub fn load(disk: &dyn Disk, store: &Path) -> Result<Option<Self>, FileError> {
         let path = store.join(HARD_STATE_FILE);
-        match read_file(disk, &path) {
-            Ok(bytes) => Self::decode(&path, &bytes).map(Some),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(FileError::io("read", &path, error)),
-        }
+        read_if_exists(disk, &path)?.map(|bytes| Self::decode(&path, &bytes)).transpose()
     }
 
     /// Atomically replaces the store's hard state; durable on return.
@@ -159,7 +155,7 @@ pub fn empty_store(disk: &dyn Disk, store: &Path) -> Result<(), FileError> {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::disk::SimDisk;
+    use crate::disk::{SimDisk, read_file};
 
     pub(crate) fn sample() -> HardState {
         HardState {

@@ -3,14 +3,13 @@
 //!
 //! It holds the line `headwater-losses 1 <crc32c of the rest, 8 hex digits>` and then JSON, and is replaced atomically.
 
-use std::io;
 use std::path::{Path, PathBuf};
 
 use headwater_core::ids::StreamId;
 use headwater_core::loss::Losses;
 
-use crate::disk::{Disk, publish, read_file, unpublish};
-use crate::envelope::FileError;
+use crate::disk::{Disk, publish, unpublish};
+use crate::envelope::{FileError, read_if_exists};
 use crate::replica_file::REPLICAS_DIR;
 use crate::signed_json;
 
@@ -42,11 +41,7 @@ pub fn decode(path: &Path, bytes: &[u8]) -> Result<Losses, FileError> {
 /// If the disk fails or the file is damaged.
 pub fn load(disk: &dyn Disk, store: &Path, stream: StreamId) -> Result<Losses, FileError> {
     let path = path(store, stream);
-    match read_file(disk, &path) {
-        Ok(bytes) => decode(&path, &bytes),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Losses::default()),
-        Err(error) => Err(FileError::io("read", &path, error)),
-    }
+    read_if_exists(disk, &path)?.map_or_else(|| Ok(Losses::default()), |bytes| decode(&path, &bytes))
 }
 
 /// Replaces a stream's losses; durable on return. The stream must have a [replica file](crate::replica_file) here.

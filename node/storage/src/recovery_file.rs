@@ -5,14 +5,13 @@
 //! and is replaced atomically. `docs/formats/recoveries.md` describes the values.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::path::Path;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::disk::{Disk, publish, read_file};
-use crate::envelope::FileError;
+use crate::disk::{Disk, publish};
+use crate::envelope::{FileError, read_if_exists};
 use crate::replica_file::{self, REPLICAS_DIR};
 use crate::signed_json;
 
@@ -33,11 +32,8 @@ pub(crate) fn decode<T: DeserializeOwned>(path: &Path, bytes: &[u8]) -> Result<B
 pub fn load<T: DeserializeOwned>(disk: &dyn Disk, store: &Path) -> Result<BTreeMap<u64, T>, FileError> {
     let dir = store.join(REPLICAS_DIR);
     let path = dir.join(FILE);
-    let mut histories = match read_file(disk, &path) {
-        Ok(bytes) => decode(&path, &bytes)?,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
-        Err(error) => return Err(FileError::io("read", &path, error)),
-    };
+    let Some(bytes) = read_if_exists(disk, &path)? else { return Ok(BTreeMap::new()) };
+    let mut histories = decode(&path, &bytes)?;
     let files = disk.list(&dir).map_err(|error| FileError::io("list", &dir, error))?;
     let streams: BTreeSet<u64> =
         files.iter().filter_map(|file| file.name.strip_suffix(replica_file::SUFFIX)?.parse().ok()).collect();

@@ -9,15 +9,14 @@
 //! The file holds the line `headwater-replica 1 <crc32c of the rest, 8 hex digits>` and then JSON, and is replaced
 //! atomically.
 
-use std::io;
 use std::path::{Path, PathBuf};
 
 use headwater_core::durability::SyncMode;
 use headwater_core::ids::{RaftNodeId, StreamId};
 use serde::{Deserialize, Serialize};
 
-use crate::disk::{Disk, publish, read_file, unpublish};
-use crate::envelope::FileError;
+use crate::disk::{Disk, publish, unpublish};
+use crate::envelope::{FileError, read_if_exists};
 use crate::signed_json;
 
 /// The subdirectory of the store that holds these files.
@@ -83,11 +82,7 @@ impl ReplicaFile {
     /// If the disk fails or the file is damaged.
     pub fn load(disk: &dyn Disk, store: &Path, stream: StreamId) -> Result<Option<Self>, FileError> {
         let path = path(store, stream);
-        match read_file(disk, &path) {
-            Ok(bytes) => Self::decode(&path, &bytes).map(Some),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(FileError::io("read", &path, error)),
-        }
+        read_if_exists(disk, &path)?.map(|bytes| Self::decode(&path, &bytes)).transpose()
     }
 
     /// Atomically replaces a stream's file; durable on return.

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::disk::{Disk, publish, read_file};
-use crate::envelope::FileError;
+use crate::disk::{Disk, publish};
+use crate::envelope::{FileError, read_if_exists};
 use crate::signed_json;
 
 pub(crate) const FILE: &str = "owner";
@@ -59,10 +59,8 @@ impl Owner {
     /// If it names another store, the file is corrupt, or the disk fails.
     pub fn check(&self, disk: &dyn Disk, dir: &Path) -> Result<bool, WalOwnerError> {
         let path = dir.join(FILE);
-        let owner = match read_file(disk, &path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-            bytes => Self::decode(&path, &bytes.map_err(|error| FileError::io("read", &path, error))?)?,
-        };
+        let Some(bytes) = read_if_exists(disk, &path)? else { return Ok(false) };
+        let owner = Self::decode(&path, &bytes)?;
         if owner.node_incarnation != self.node_incarnation {
             return Err(WalOwnerError::OtherStore { dir: dir.to_owned(), owner });
         }
