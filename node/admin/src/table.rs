@@ -1,6 +1,8 @@
 //! The plain text tables of the CLI and the kubectl plugin.
 
 use comfy_table::{CellAlignment, presets};
+#[doc(hidden)]
+pub use headwater_protocol::text::is_invisible;
 
 /// A table without borders. Each row is one line, because invisible characters are escaped.
 #[derive(Debug)]
@@ -61,35 +63,6 @@ impl Table {
         }
         lines.iter().flat_map(|line| [line.trim_end(), "\n"]).collect()
     }
-}
-
-/// Whether a character is invisible or changes how the text around it is shown: Unicode's control and format
-/// characters (Cc and Cf), such as the right-to-left override U+202E, and its line and paragraph separators.
-#[doc(hidden)]
-pub fn is_invisible(c: char) -> bool {
-    c.is_control()
-        || matches!(
-            u32::from(c),
-            0xad | 0x600..=0x605
-                | 0x61c
-                | 0x6dd
-                | 0x70f
-                | 0x890..=0x891
-                | 0x8e2
-                | 0x180e
-                | 0x200b..=0x200f
-                | 0x2028..=0x202e
-                | 0x2060..=0x206f
-                | 0xfeff
-                | 0xfff9..=0xfffb
-                | 0x110bd
-                | 0x110cd
-                | 0x13430..=0x1343f
-                | 0x1bca0..=0x1bca3
-                | 0x1d173..=0x1d17a
-                | 0xe0001
-                | 0xe0020..=0xe007f
-        )
 }
 
 /// Escapes invisible characters as the console does, so that a name can neither control the terminal nor pose as

@@ -50,3 +50,5 @@ pub mod table;
 pub mod watermark;
 
 pub use headwater_protocol::count::counted;
+#[doc(hidden)]
+pub use headwater_protocol::text;

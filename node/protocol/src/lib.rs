@@ -41,4 +41,6 @@ pub mod rfc3339;
 pub mod size;
 pub mod status;
 pub mod subject;
+#[doc(hidden)]
+pub mod text;
 pub mod wire_error;

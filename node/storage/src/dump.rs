@@ -3,10 +3,11 @@
 //! It only reads, and also works on corrupt files: it reports what is wrong and where, and continues with the next
 //! file.
 
-use std::fmt::Write as _;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+
+use headwater_core::text::{chain, is_invisible};
 
 use crate::arrivals::ARRIVALS_FILE;
 use crate::blocks::format as block_format;
@@ -248,35 +249,6 @@ impl Page {
     }
 }
 
-/// Whether a character is invisible or changes how the text around it is shown: Unicode's control and format characters
-/// (Cc and Cf), such as the right-to-left override U+202E, and its line and paragraph separators. The other commands
-/// escape the same set, in `node/admin/src/table.rs`.
-fn is_invisible(c: char) -> bool {
-    c.is_control()
-        || matches!(
-            u32::from(c),
-            0xad | 0x600..=0x605
-                | 0x61c
-                | 0x6dd
-                | 0x70f
-                | 0x890..=0x891
-                | 0x8e2
-                | 0x180e
-                | 0x200b..=0x200f
-                | 0x2028..=0x202e
-                | 0x2060..=0x206f
-                | 0xfeff
-                | 0xfff9..=0xfffb
-                | 0x110bd
-                | 0x110cd
-                | 0x13430..=0x1343f
-                | 0x1bca0..=0x1bca3
-                | 0x1d173..=0x1d17a
-                | 0xe0001
-                | 0xe0020..=0xe007f
-        )
-}
-
 fn directory(disk: &dyn Disk, dir: &Path, prefix: &str, page: &mut Page) {
     let entries = match disk.list(dir) {
         Ok(entries) => entries,
@@ -367,17 +339,6 @@ fn file(disk: &dyn Disk, path: &Path, kind: Kind, content: Content, page: &mut P
         Kind::WalMark => page.line("  a counter that shows whether the store is as new as its WAL in --wal-dir"),
         Kind::Leftover => page.line("  a temporary file left by a crash; never read"),
     }
-}
-
-fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        // Writing to a String cannot fail.
-        let _ = write!(text, ": {cause}");
-        source = cause.source();
-    }
-    text
 }
 
 #[cfg(test)]
