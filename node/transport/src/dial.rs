@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::future::OptionFuture;
 use headwater_core::backoff::Backoff;
+use headwater_core::text::chain;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -18,7 +19,7 @@ use super::hello::{self, HandshakeError, Purpose};
 use super::link::{Link, Route};
 use super::link_threads::Mover;
 use super::switch::switchable;
-use super::tls::{self, Socket};
+use super::tls::Socket;
 use super::{Inner, NodeId, Target, relay};
 
 /// Longest pause between two dials of a node that has a link to this one.
@@ -180,14 +181,15 @@ impl Dialer {
         back.map_or((target, Path::Configured), |back| (back, Path::Back))
     }
 
-    /// Records why a direct dial has failed. Returns whether it was refused, which is logged.
+    /// Records why a direct dial has failed. Returns whether that was logged as a refusal.
     fn note_failure(&self, inner: &Inner, target: &Target, error: &HandshakeError) -> bool {
         let is_refused = matches!(error, HandshakeError::RefusedByPeer(_) | HandshakeError::RefusedHere(_));
-        self.is_refused.store(is_refused && !tls::is_unanswered(error), Ordering::Relaxed);
-        if is_refused {
+        self.is_refused.store(is_refused, Ordering::Relaxed);
+        let is_logged = is_refused || matches!(error, HandshakeError::TlsUnanswered);
+        if is_logged {
             inner.refused(&target.addr, error);
         }
-        is_refused
+        is_logged
     }
 
     async fn pause(&self, inner: &Inner, backoff: &mut Backoff, changed: impl Future<Output = ()>) {
@@ -283,15 +285,4 @@ fn dial_back(inner: &Inner, target: &Target) -> Option<Target> {
     let mut addr = callers.filter(|caller| !is_direct(caller.peer.node_id)).find_map(|caller| caller.addr)?;
     addr.set_port(port);
     Some(Target { name: target.name.clone(), addr: addr.to_string() })
-}
-
-fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text.push_str(": ");
-        text.push_str(&cause.to_string());
-        source = cause.source();
-    }
-    text
 }

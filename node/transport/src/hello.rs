@@ -127,6 +127,12 @@ pub(super) enum HandshakeError {
     RefusedByPeer(Refusal),
     #[error("refused by this node: {0}")]
     RefusedHere(Refusal),
+    /// The dialed connection ended during the TLS handshake, as a proxy's also does in a partition.
+    #[error(
+        "refused by this node: the dialed node closed the connection without answering TLS: while some nodes have no \
+         --cluster-tls-cert-file, the others need --cluster-tls-mode optional"
+    )]
+    TlsUnanswered,
     #[error("not needed by the dialer")]
     NotNeeded,
     #[error("handshake took too long")]

@@ -27,8 +27,6 @@ const BUFFER_BYTES: usize = 256 << 10;
 
 const CALLER_IS_PLAIN: &str =
     "the dialed node requires TLS between nodes, and the dialing one has no --cluster-tls-cert-file";
-const TARGET_IS_PLAIN: &str = "the dialed node closed the connection without answering TLS: while some nodes have no \
-                               --cluster-tls-cert-file, the others need --cluster-tls-mode optional";
 
 /// A connection's two directions.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
@@ -111,13 +109,8 @@ pub(super) async fn dial<F: Future<Output = io::Result<TcpStream>>>(
             tracing::warn!(addr = ?stream.peer_addr().ok(), "a peer did not answer TLS, so it is dialed in the clear");
             Ok(Box::new(MovableTcp::new(stream, mover)))
         }
-        Err(_) => Err(HandshakeError::RefusedHere(TARGET_IS_PLAIN.to_owned().into())),
+        Err(_) => Err(HandshakeError::TlsUnanswered),
     }
-}
-
-/// Whether a dial has failed because its connection ended during the TLS handshake, as a proxy's does in a partition.
-pub(super) fn is_unanswered(error: &HandshakeError) -> bool {
-    matches!(error, HandshakeError::RefusedHere(Refusal::Temporary(why)) if why == TARGET_IS_PLAIN)
 }
 
 /// Secures a connection that a peer has opened.
