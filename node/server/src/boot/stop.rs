@@ -42,40 +42,17 @@ const HISTORY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Notifies clients, transfers leadership, persists everything, and marks the stop as clean.
 pub(crate) struct Stopper {
-    store: Arc<Store>,
-    transport: NodeTransport,
-    broker: Broker,
-    meta: Arc<Meta>,
-    streams: Arc<LocalStreams>,
-    ingress: Arc<Ingress>,
-    client_api: Arc<ClientApi>,
-    shutdown: Shutdown,
+    pub(crate) store: Arc<Store>,
+    pub(crate) transport: NodeTransport,
+    pub(crate) broker: Broker,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) streams: Arc<LocalStreams>,
+    pub(crate) ingress: Arc<Ingress>,
+    pub(crate) client_api: Arc<ClientApi>,
+    pub(crate) shutdown: Shutdown,
 }
 
 impl Stopper {
-    #[expect(clippy::too_many_arguments, reason = "one for each component")]
-    pub(crate) fn new(
-        store: &Arc<Store>,
-        transport: &NodeTransport,
-        broker: &Broker,
-        meta: &Arc<Meta>,
-        streams: &Arc<LocalStreams>,
-        ingress: &Arc<Ingress>,
-        client_api: &Arc<ClientApi>,
-        shutdown: &Shutdown,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            store: Arc::clone(store),
-            transport: transport.clone(),
-            broker: broker.clone(),
-            meta: Arc::clone(meta),
-            streams: Arc::clone(streams),
-            ingress: Arc::clone(ingress),
-            client_api: Arc::clone(client_api),
-            shutdown: shutdown.clone(),
-        })
-    }
-
     /// Stops the node. The `clients` task ends when every client has received its remaining output or timed out.
     pub(super) async fn stop(&self, clients: JoinHandle<()>) {
         tracing::info!("stopping");

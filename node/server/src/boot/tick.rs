@@ -12,7 +12,7 @@ use crate::cluster::members::MemberKeeper;
 use crate::meta::Meta;
 use crate::peer;
 use crate::runtime::{Shutdown, spawn};
-use crate::shard::LocalStreams;
+use crate::shard::{Handles, LocalStreams};
 use crate::store::Store;
 
 const TICKS_PER_SECOND: u64 = 10;
@@ -31,24 +31,10 @@ pub(crate) struct Ticker {
 }
 
 impl Ticker {
-    pub(crate) fn new(
-        store: &Arc<Store>,
-        transport: &NodeTransport,
-        wal_release: WalRelease,
-        meta: &Arc<Meta>,
-        streams: &Arc<LocalStreams>,
-        member_keeper: &Arc<MemberKeeper>,
-        shutdown: &Shutdown,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            store: Arc::clone(store),
-            transport: transport.clone(),
-            wal_release,
-            meta: Arc::clone(meta),
-            streams: Arc::clone(streams),
-            member_keeper: Arc::clone(member_keeper),
-            shutdown: shutdown.clone(),
-        })
+    pub(crate) fn new(handles: &Handles, wal_release: WalRelease, member_keeper: &Arc<MemberKeeper>) -> Arc<Self> {
+        let Handles { store, transport, meta, streams, shutdown, .. } = handles.clone();
+        let member_keeper = Arc::clone(member_keeper);
+        Arc::new(Self { store, transport, wal_release, meta, streams, member_keeper, shutdown })
     }
 
     /// Runs until the node stops.

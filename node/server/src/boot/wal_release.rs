@@ -16,7 +16,7 @@ use headwater_storage::wal::PinnedGroup;
 
 use crate::meta::{self, Meta};
 use crate::runtime::TimeSlice;
-use crate::shard::LocalStreams;
+use crate::shard::{Handles, LocalStreams};
 use crate::store::Store;
 use crate::store::space::Space;
 
@@ -34,23 +34,9 @@ pub(crate) struct WalRelease {
 }
 
 impl WalRelease {
-    pub(crate) fn new(
-        store: &Arc<Store>,
-        space: &Arc<Space>,
-        budget: &Arc<MemoryBudget>,
-        net: &RaftNet,
-        meta: &Arc<Meta>,
-        streams: &Arc<LocalStreams>,
-    ) -> Self {
-        Self {
-            store: Arc::clone(store),
-            space: Arc::clone(space),
-            budget: Arc::clone(budget),
-            net: net.clone(),
-            meta: Arc::clone(meta),
-            streams: Arc::clone(streams),
-            link_warning: Once::new(),
-        }
+    pub(crate) fn new(handles: &Handles, net: &RaftNet) -> Self {
+        let Handles { store, space, budget, meta, streams, .. } = handles.clone();
+        Self { store, space, budget, net: net.clone(), meta, streams, link_warning: Once::new() }
     }
 
     /// Call it every second. Entries that no checkpoint covers yet stay until a later call.

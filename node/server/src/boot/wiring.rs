@@ -77,8 +77,7 @@ use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
 use crate::meta::placer::Placer;
 use crate::meta::replica::MetaReplica;
-use crate::runtime::{Shutdown, spawn};
-use crate::shard::LocalStreams;
+use crate::runtime::{Shutdown, shared, spawn};
 use crate::shard::advisories::Advisories;
 use crate::shard::catch_up::CatchUp;
 use crate::shard::forwards::Forwards;
@@ -94,6 +93,7 @@ use crate::shard::quorum_watch::watch_quorums;
 use crate::shard::routes::Routes;
 use crate::shard::scrub::Scrubber;
 use crate::shard::threads::Threads;
+use crate::shard::{Handles, LocalStreams};
 use crate::store::Store;
 use crate::store::limits::NodeLimits;
 use crate::store::memory::Memory;
@@ -133,11 +133,12 @@ pub(super) fn assemble(
     shard_threads: &ShardThreads,
 ) -> Assembled {
     let (node_id, wal) = (store.node_id(), store.wal().clone());
+    let budget = Arc::clone(&config.budget);
     let space = Arc::new(Space::new(node_id, config.min_free_space, config.max_store_size.clone()));
-    let memory = Memory::new(node_id, &config.budget, config.nats.max_memory_store.clone());
+    let memory = Memory::new(node_id, &budget, config.nats.max_memory_store.clone());
     let limits = NodeLimits::new(node_id, &config);
     let admission = PeerAdmission::new(&config, &store, &meta_replica);
-    let peer_router = PeerRouter::new(&admission, &config.budget);
+    let peer_router = PeerRouter::new(&admission, &budget);
     let transport =
         Transport::start_on_with(listeners.cluster, Arc::<PeerRouter>::clone(&peer_router), config.nats.peer_timing);
     let links = (0..link_threads(config.threads)).map(|_| transport.add_link_thread()).collect();
@@ -155,26 +156,26 @@ pub(super) fn assemble(
     // shard
     let net = RaftNet::new(Transport::clone(&transport), Arc::<Nodes>::clone(&nodes));
     let net = net.throttling_snapshots(config.snapshot_rate);
-    let threads = Threads::new(shard_threads, &config.budget);
+    let threads = Threads::new(shard_threads, &budget);
     let routes = Routes::new(node_id);
-    let held = Arc::new(Held::new(&config.budget));
+    let held = Arc::new(Held::new(&budget));
     let advisories = Advisories::new(&broker, &nodes);
-    let peers_port = PeersPort::new(&transport, &nodes);
-    let forwards = Forwards::new(&transport, &broker, &meta, &routes, &peers_port, &threads, &config.budget);
+    let peers_port = shared!(PeersPort { transport, nodes });
+    let forwards = Forwards::new(&transport, &broker, &meta, &routes, &peers_port, &threads, &budget);
     let pauses = Pauses::new(&transport, &nodes, &routes, &held, &forwards);
-    let leadership = Leadership::new(&transport, &nodes, &routes, &formats, &pauses, &threads, &shutdown);
+    let leadership = shared!(Leadership { transport, nodes, routes, formats, pauses, threads, shutdown });
     let routing = RoutingPort::new(&routes, &advisories, &leadership);
     let env = store.machine().observe(Env {
         node: this_boot(&config, &store),
         disk: Arc::clone(store.disk()),
         wal: wal.clone(),
-        budget: Arc::clone(&config.budget),
+        budget: Arc::clone(&budget),
         net: net.clone(),
         receiver: receiver.clone(),
         host: HostPort::new(&store, &space, &memory, &accounts, &threads),
         clients: ClientsPort::new(&broker, &Account::GLOBAL),
         peers: peers_port,
-        catalog: CatalogPort::new(&meta, &formats, &placer),
+        catalog: shared!(CatalogPort { meta, formats, placer }),
         routing: Arc::clone(&routing) as _,
         told_to_stop: shutdown.requested.clone(),
         stopping: shutdown.stopped.clone(),
@@ -182,94 +183,88 @@ pub(super) fn assemble(
     let streams_net = env.net.clone();
     let replicas = Replicas::new(env);
     let streams =
-        LocalStreams::new(&nodes, &formats, &replicas, &routes, &held, &forwards, &leadership, &pauses, &threads);
+        shared!(LocalStreams { nodes, formats, replicas, routes, held, forwards, leadership, pauses, threads });
     let catch_up = CatchUp::new(&transport, &meta, &nodes, &formats, &streams);
-    let scrubber = Scrubber::new(&config, &store, &streams, &shutdown);
+    let handles = shared!(Handles {
+        config,
+        budget,
+        shutdown,
+        transport,
+        broker,
+        store,
+        space,
+        memory,
+        meta,
+        nodes,
+        formats,
+        accounts,
+        placer,
+        advisories,
+        streams,
+        catch_up
+    });
+    let scrubber = Scrubber::new(&handles);
 
     // cluster
-    let quarantine = Quarantine::new(&store, &meta, &nodes, &streams, &shutdown);
-    let meta_member = MetaMember::new(&store, &net, &receiver, &meta, &advisories, &shutdown);
-    let level_raiser = LevelRaiser::new(&transport, &meta, &nodes, &formats, &streams);
-    let joiner = Joiner::new(&config, &store, &transport, &meta, &nodes, &level_raiser, &meta_member);
-    let member_keeper = MemberKeeper::new(&store, &meta, &nodes, &streams, &joiner, &level_raiser);
-    let forced_recovery = ForcedRecovery::new(&store, &transport, &meta, &nodes, &streams, &meta_member, &shutdown);
-    let space_watch = SpaceWatch::new(&store, &space, &memory, &limits, &transport, &meta, &advisories, &streams);
+    let quarantine = shared!(Quarantine { store, meta, nodes, streams, shutdown });
+    let meta_member = shared!(MetaMember { store, net, receiver, meta, advisories, shutdown });
+    let level_raiser = shared!(LevelRaiser { transport, meta, nodes, formats, streams });
+    let joiner = Joiner::new(&handles, &level_raiser, &meta_member);
+    let member_keeper = MemberKeeper::new(&handles, &joiner, &level_raiser);
+    let forced_recovery = ForcedRecovery::new(&handles, &meta_member);
+    let space_watch = shared!(SpaceWatch { store, space, memory, limits, transport, meta, advisories, streams });
     let clock_watch = ClockWatch::new(&transport, &formats);
-    let account_watch = AccountWatch::new(&transport, &broker, &meta, &accounts, &streams);
+    let account_watch = AccountWatch::new(&handles);
     let holds = Arc::new(Holds::default());
-    let mover = Mover::new(&config, &space, &meta, &nodes, &placer, &holds, &streams, &member_keeper);
-    let balancer = Balancer::new(&transport, &meta, &nodes, &holds, &formats, &placer, &leadership, &mover);
+    let mover = Mover::new(&handles, &holds, &member_keeper);
+    let balancer = shared!(Balancer { transport, meta, nodes, holds, formats, placer, leadership, mover });
 
     // jetstream
     let api_stats = ApiStats::new();
-    let ingress = Ingress::new(node_id, &transport, &broker, &meta, &streams, &config.budget, &shutdown);
+    let ingress = Ingress::new(&handles, node_id);
     let remotes = Remotes::new(&config);
-    let stream_infos =
-        StreamInfos::new(&transport, &meta, &nodes, &streams, &config.budget, config.nats.domain.as_deref());
-    let stream_catalog = StreamCatalog::new(
-        &meta,
-        &nodes,
-        &accounts,
-        &formats,
-        &placer,
-        &advisories,
-        &config,
-        &remotes,
-        &receiver,
-        &stream_infos,
-    );
-    let stream_api =
-        StreamApi::new(&meta, &nodes, &streams, &catch_up, &balancer, &stream_catalog, &stream_infos, &config.budget);
-    let consumer_api = ConsumerApi::new(&broker, &meta, &nodes, &accounts, &formats, &streams, &catch_up);
-    let account_api =
-        AccountApi::new(&transport, &meta, &nodes, &accounts, &formats, &streams, &api_stats, &stream_infos, &config);
-    let backups = Arc::new(Backups {
-        budget: Arc::clone(&config.budget),
-        transport: transport.clone(),
-        store: Arc::clone(&store),
-        space: Arc::clone(&space),
-        meta: Arc::clone(&meta),
-        nodes: Arc::clone(&nodes),
-        accounts: Arc::clone(&accounts),
-        formats: Arc::clone(&formats),
-        streams: Arc::clone(&streams),
-        catch_up: Arc::clone(&catch_up),
-        stream_catalog: Arc::clone(&stream_catalog),
-        stream_infos: Arc::clone(&stream_infos),
+    let stream_infos = StreamInfos::new(&handles, config.nats.domain.as_deref());
+    let stream_catalog = StreamCatalog::new(&handles, &remotes, &receiver, &stream_infos);
+    let stream_api = StreamApi::new(&handles, &balancer, &stream_catalog, &stream_infos);
+    let consumer_api = shared!(ConsumerApi { broker, meta, nodes, accounts, formats, streams, catch_up });
+    let account_api = AccountApi::new(&handles, &api_stats, &stream_infos);
+    let backups = shared!(Backups {
+        budget,
+        transport,
+        store,
+        space,
+        meta,
+        nodes,
+        accounts,
+        formats,
+        streams,
+        catch_up,
+        stream_catalog,
+        stream_infos,
         transfers: Transfers::default(),
     });
     let snapshot_api = SnapshotApi::new(&broker, &backups);
-    let removals = Removals::new(&meta, &nodes, &placer, &streams, &catch_up, &mover, &stream_infos);
-    let endpoints = Endpoints::new(
-        &meta,
-        &accounts,
-        &streams,
-        &account_api,
-        &snapshot_api,
-        &consumer_api,
-        &stream_infos,
-        &stream_api,
-        &removals,
-        &config.budget,
-    );
-    let api_relay = ApiRelay::new(&transport, &meta, &nodes, &streams, &endpoints, &config.budget);
-    let copy_api = CopyApi::new(&transport, &meta, &streams, &remotes);
+    let removals = shared!(Removals { meta, nodes, placer, streams, catch_up, mover, stream_infos });
+    let endpoints =
+        Endpoints::new(&handles, &account_api, &snapshot_api, &consumer_api, &stream_infos, &stream_api, &removals);
+    let api_relay = ApiRelay::new(&handles, &endpoints);
+    let copy_api = shared!(CopyApi { transport, meta, streams, remotes });
     routing.send_dead_letters_to(&copy_api);
-    let client_api =
-        ClientApi::new(&broker, &advisories, &catch_up, &streams, &api_relay, &copy_api, &api_stats, &config.budget);
+    let client_api = ClientApi::new(&handles, &api_relay, &copy_api, &api_stats);
 
     // admin
-    let admin_relay = AdminRelay::new(&transport, &meta, &nodes);
-    let fences = Fences::new(&meta, &nodes);
-    let reporter = Reporter::new(&store, &space, &meta, &nodes, &formats, &streams);
-    let replace_checker = ReplaceChecker::new(&transport, &meta, &nodes, &reporter, &admin_relay);
-    let repairs = Repairs::new(&store, origin, &space, &meta, &nodes, &reporter, &replace_checker);
-    let maintenance = MaintenanceMode::new(&meta, &holds, &streams, &shutdown);
-    let probes = Probes::new(&transport, &meta, &nodes, &streams, &reporter);
-    let jsz = Jsz::new(&config, &space, &meta, &nodes, &accounts, &streams, &api_stats);
-    let steps = Steps::new(&nodes, &holds, &streams, &balancer, &fences);
-    let node_admin = NodeAdmin::new(&transport, &meta, &nodes, &formats, &admission, config.admin_port.scheme());
-    let sampler = admin::console::Sampler::new(&space, &memory, &broker, &nodes, &streams, &reporter);
+    let admin_relay = shared!(AdminRelay { transport, meta, nodes });
+    let fences = shared!(Fences { meta, nodes });
+    let reporter = shared!(Reporter { store, space, meta, nodes, formats, streams });
+    let replace_checker = shared!(ReplaceChecker { transport, meta, nodes, reporter, admin_relay });
+    let repairs = Repairs::new(&handles, origin, &reporter, &replace_checker);
+    let maintenance = MaintenanceMode::new(&handles, &holds);
+    let probes = Probes::new(&handles, &reporter);
+    let jsz = shared!(Jsz { config, space, meta, nodes, accounts, streams, api_stats });
+    let steps = shared!(Steps { nodes, holds, streams, balancer, fences });
+    let node_admin =
+        shared!(NodeAdmin { transport, meta, nodes, formats, admission, scheme: config.admin_port.scheme() });
+    let sampler = admin::console::Sampler::new(&handles, &reporter);
     let admin_routes = admin::router::build(admin::router::Handlers {
         config: Arc::clone(&config),
         space: Arc::clone(&space),
@@ -287,17 +282,17 @@ pub(super) fn assemble(
         backups: Arc::clone(&backups),
         api_stats,
         stream_catalog,
-        admin_consumers: AdminConsumers::new(&meta, &nodes, &streams, &consumer_api, &fences, &admin_relay),
+        admin_consumers: shared!(AdminConsumers { meta, nodes, streams, consumer_api, fences, admin_relay }),
         fences: Arc::clone(&fences),
         probes: Arc::clone(&probes),
         jsz: Arc::clone(&jsz),
         maintenance: Arc::clone(&maintenance),
-        node_metrics: NodeMetrics::new(&config, &transport, &meta, &nodes, &formats, &maintenance, &repairs),
-        store_metrics: StoreMetrics::new(&store, &space, &nodes, &scrubber, &repairs),
-        varz: Varz::new(&config, &transport, &broker, &meta, &nodes, &jsz, &maintenance),
-        console: admin::console::Console::new(&meta, &nodes, &node_admin, &sampler, &admin_relay),
+        node_metrics: shared!(NodeMetrics { config, transport, meta, nodes, formats, maintenance, repairs }),
+        store_metrics: shared!(StoreMetrics { store, space, nodes, scrubber, repairs }),
+        varz: Varz::new(&handles, &jsz, &maintenance),
+        console: admin::console::Console::new(&handles, &node_admin, &sampler, &admin_relay),
         sampler,
-        console_leaders: admin::console::Leaders::new(&meta, &streams, &admin_relay),
+        console_leaders: admin::console::Leaders::new(&handles, &admin_relay),
         node_admin,
         reporter: Arc::clone(&reporter),
         admin_relay: Arc::clone(&admin_relay),
@@ -305,16 +300,16 @@ pub(super) fn assemble(
         steps: Arc::clone(&steps),
     });
 
-    let wal_release = WalRelease::new(&store, &space, &config.budget, &streams_net, &meta, &streams);
+    let wal_release = WalRelease::new(&handles, &streams_net);
     let mut member_tasks: Vec<BoxFuture<'static, ()>> = vec![
         Box::pin(
-            CatalogFollower::new(&config, &transport, &broker, &meta, &formats, &streams, &quarantine)
+            shared!(CatalogFollower { config, transport, broker, meta, formats, streams, quarantine })
                 .run(Arc::clone(&member_keeper), shutdown.clone()),
         ),
-        Box::pin(Registration::new(&config, &store, &meta, &quarantine, &shutdown).run()),
-        Box::pin(Planner::new(&meta, &nodes, &streams, &fences, &reporter, &admin_relay, &steps).run(shutdown.clone())),
+        Box::pin(shared!(Registration { config, store, meta, quarantine, shutdown }).run()),
+        Box::pin(shared!(Planner { meta, nodes, streams, fences, reporter, admin_relay, steps }).run(shutdown.clone())),
         Box::pin(Arc::clone(&balancer).run(shutdown.clone())),
-        Box::pin(Ticker::new(&store, &transport, wal_release, &meta, &streams, &member_keeper, &shutdown).run()),
+        Box::pin(Ticker::new(&handles, wal_release, &member_keeper).run()),
         Box::pin({
             let (streams, receiver) = (Arc::clone(&streams), receiver.clone());
             async move { streams.threads().report_stalls(|is_stalled| receiver.set_stalled(is_stalled)).await }
@@ -330,12 +325,12 @@ pub(super) fn assemble(
         Box::pin(scrubber.run()),
         Box::pin(advance_wal_mark(Arc::clone(&store), shutdown.clone())),
         Box::pin(Arc::clone(&joiner.discovery).run(shutdown.clone())),
-        Box::pin(CopySupervisor::new(&config, &copy_api, &streams, &shutdown).run()),
+        Box::pin(CopySupervisor::new(&handles, &copy_api).run()),
         Box::pin(delete_abandoned_consumers(Arc::clone(&meta), Arc::clone(&streams), shutdown.clone())),
         Box::pin(Arc::clone(&backups).sweep(shutdown.clone())),
         Box::pin(watch_memory(
             pressure,
-            Arc::clone(&config.budget),
+            Arc::clone(&budget),
             Arc::clone(&space_watch),
             Arc::clone(&streams),
             shutdown.clone(),
@@ -367,11 +362,11 @@ pub(super) fn assemble(
         )),
         joiner: Arc::clone(&joiner),
         member_tasks,
-        stopper: Stopper::new(&store, &transport, &broker, &meta, &streams, &ingress, &client_api, &shutdown),
+        stopper: shared!(Stopper { store, transport, broker, meta, streams, ingress, client_api, shutdown }),
     };
 
-    broker.set_jetstream(Service::new(&wal, &broker, &streams, &client_api, &ingress, &snapshot_api));
-    broker.set_system(SystemApi::new(&transport, &broker, &meta, &nodes, &formats, &admin_routes));
+    broker.set_jetstream(shared!(Service { wal, broker, streams, client_api, ingress, snapshot_api }));
+    broker.set_system(SystemApi::new(&handles, &admin_routes));
     spawn(broker.clone().store_emitted());
     spawn(Arc::clone(&clock_watch).run(shutdown));
     broker.set_transport(Transport::clone(&transport));

@@ -19,7 +19,7 @@ use crate::meta::accounts::Accounts;
 use crate::peer;
 use crate::peer::messages::AccountUsage;
 use crate::runtime::{Shutdown, TimeSlice};
-use crate::shard::LocalStreams;
+use crate::shard::{Handles, LocalStreams};
 
 const POLL: Duration = Duration::from_millis(250);
 /// A full report is sent once in this many polls. The polls in between report only what has changed.
@@ -40,19 +40,14 @@ pub(crate) struct AccountWatch {
 }
 
 impl AccountWatch {
-    pub(crate) fn new(
-        transport: &NodeTransport,
-        broker: &Broker,
-        meta: &Arc<Meta>,
-        accounts: &Arc<Accounts>,
-        streams: &Arc<LocalStreams>,
-    ) -> Arc<Self> {
+    pub(crate) fn new(handles: &Handles) -> Arc<Self> {
+        let Handles { transport, broker, meta, accounts, streams, .. } = handles.clone();
         Arc::new(Self {
-            transport: transport.clone(),
-            broker: broker.clone(),
-            meta: Arc::clone(meta),
-            accounts: Arc::clone(accounts),
-            streams: Arc::clone(streams),
+            transport,
+            broker,
+            meta,
+            accounts,
+            streams,
             peer_connections: Mutex::default(),
             has_new_peer: AtomicBool::default(),
         })

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 
 use crate::config::NodeConfig;
 use crate::meta::replica::MetaReplica;
+use crate::runtime::shared;
 use crate::store::Store;
 
 /// Remembers how far each peer's WAL was synced, and why a member was last rejected.
@@ -33,13 +34,7 @@ pub(crate) struct PeerAdmission {
 
 impl PeerAdmission {
     pub(crate) fn new(config: &Arc<NodeConfig>, store: &Arc<Store>, meta_replica: &Arc<MetaReplica>) -> Arc<Self> {
-        Arc::new(Self {
-            config: Arc::clone(config),
-            store: Arc::clone(store),
-            meta_replica: Arc::clone(meta_replica),
-            wal_synced: Mutex::default(),
-            rejected: Mutex::default(),
-        })
+        shared!(Self { config, store, meta_replica, wal_synced: Mutex::default(), rejected: Mutex::default() })
     }
 
     pub(crate) fn local_hello(&self) -> LocalHello {

@@ -22,7 +22,8 @@ use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
 use crate::peer::requests::{RoutesQuery, RoutesReply};
 use crate::peer::{self, CallError};
-use crate::runtime::Shutdown;
+use crate::runtime::{Shutdown, shared};
+use crate::shard::Handles;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_secs(1);
@@ -52,19 +53,9 @@ pub(crate) struct Discovery {
 }
 
 impl Discovery {
-    pub(crate) fn new(
-        config: &Arc<NodeConfig>,
-        transport: &NodeTransport,
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            config: Arc::clone(config),
-            transport: transport.clone(),
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            older_peer_warning: Once::new(),
-        })
+    pub(crate) fn new(handles: &Handles) -> Arc<Self> {
+        let Handles { config, transport, meta, nodes, .. } = handles;
+        shared!(Self { config, transport, meta, nodes, older_peer_warning: Once::new() })
     }
 
     /// Answers a [`RoutesQuery`] with this node's cluster, routes and peers. The routes are withheld once this node has

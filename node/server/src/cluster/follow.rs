@@ -22,36 +22,16 @@ const RECHECK: Duration = Duration::from_secs(5);
 
 /// Reacts to changes of the catalog.
 pub(crate) struct CatalogFollower {
-    config: Arc<NodeConfig>,
-    transport: NodeTransport,
-    broker: Broker,
-    meta: Arc<Meta>,
-    formats: Arc<Formats>,
-    streams: Arc<LocalStreams>,
-    quarantine: Arc<Quarantine>,
+    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) transport: NodeTransport,
+    pub(crate) broker: Broker,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) formats: Arc<Formats>,
+    pub(crate) streams: Arc<LocalStreams>,
+    pub(crate) quarantine: Arc<Quarantine>,
 }
 
 impl CatalogFollower {
-    pub(crate) fn new(
-        config: &Arc<NodeConfig>,
-        transport: &NodeTransport,
-        broker: &Broker,
-        meta: &Arc<Meta>,
-        formats: &Arc<Formats>,
-        streams: &Arc<LocalStreams>,
-        quarantine: &Arc<Quarantine>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            config: Arc::clone(config),
-            transport: transport.clone(),
-            broker: broker.clone(),
-            meta: Arc::clone(meta),
-            formats: Arc::clone(formats),
-            streams: Arc::clone(streams),
-            quarantine: Arc::clone(quarantine),
-        })
-    }
-
     /// Runs until the node stops or its catalog fails.
     pub(crate) async fn run(self: Arc<Self>, keeper: Arc<MemberKeeper>, shutdown: Shutdown) {
         loop {

@@ -34,6 +34,7 @@ use crate::peer;
 use crate::peer::CallError;
 use crate::peer::requests::{Invitation, JoinRequest};
 use crate::runtime::spawn;
+use crate::shard::Handles;
 use crate::store::Store;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -80,26 +81,19 @@ pub(crate) enum JoinError {
 }
 
 impl Joiner {
-    pub(crate) fn new(
-        config: &Arc<NodeConfig>,
-        store: &Arc<Store>,
-        transport: &NodeTransport,
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-        level_raiser: &Arc<LevelRaiser>,
-        meta_member: &Arc<MetaMember>,
-    ) -> Arc<Self> {
+    pub(crate) fn new(handles: &Handles, level_raiser: &Arc<LevelRaiser>, meta_member: &Arc<MetaMember>) -> Arc<Self> {
+        let Handles { config, store, transport, meta, nodes, .. } = handles.clone();
         Arc::new(Self {
-            config: Arc::clone(config),
-            store: Arc::clone(store),
-            transport: transport.clone(),
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
+            config,
+            store,
+            transport,
+            meta,
+            nodes,
             level_raiser: Arc::clone(level_raiser),
             meta_member: Arc::clone(meta_member),
             heard: Mutex::default(),
             wake: Notify::default(),
-            discovery: Discovery::new(config, transport, meta, nodes),
+            discovery: Discovery::new(handles),
         })
     }
 

@@ -29,11 +29,11 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Raises the level while this node leads the catalog, and serves the requests of the catalog's leader.
 pub(crate) struct LevelRaiser {
-    transport: NodeTransport,
-    meta: Arc<Meta>,
-    nodes: Arc<Nodes>,
-    formats: Arc<Formats>,
-    streams: Arc<LocalStreams>,
+    pub(crate) transport: NodeTransport,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) nodes: Arc<Nodes>,
+    pub(crate) formats: Arc<Formats>,
+    pub(crate) streams: Arc<LocalStreams>,
 }
 
 /// Why a node is not ready for a higher level.
@@ -52,22 +52,6 @@ pub(crate) enum NotReady {
 }
 
 impl LevelRaiser {
-    pub(crate) fn new(
-        transport: &NodeTransport,
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-        formats: &Arc<Formats>,
-        streams: &Arc<LocalStreams>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            transport: transport.clone(),
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            formats: Arc::clone(formats),
-            streams: Arc::clone(streams),
-        })
-    }
-
     /// Raises the level if every node is ready. Does nothing unless this node leads the catalog.
     pub(super) async fn raise_when_ready(&self) {
         if self.meta.leads() {

@@ -21,7 +21,7 @@ use super::level_raiser::LevelRaiser;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
 use crate::runtime::TimeSlice;
-use crate::shard::LocalStreams;
+use crate::shard::{Handles, LocalStreams};
 use crate::store::Store;
 
 /// An idle group is visited in one of this many passes, and whenever the catalog has changed.
@@ -50,19 +50,13 @@ pub(crate) struct MemberKeeper {
 }
 
 impl MemberKeeper {
-    pub(crate) fn new(
-        store: &Arc<Store>,
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-        streams: &Arc<LocalStreams>,
-        joiner: &Arc<Joiner>,
-        level_raiser: &Arc<LevelRaiser>,
-    ) -> Arc<Self> {
+    pub(crate) fn new(handles: &Handles, joiner: &Arc<Joiner>, level_raiser: &Arc<LevelRaiser>) -> Arc<Self> {
+        let Handles { store, meta, nodes, streams, .. } = handles.clone();
         Arc::new(Self {
-            store: Arc::clone(store),
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            streams: Arc::clone(streams),
+            store,
+            meta,
+            nodes,
+            streams,
             joiner: Arc::clone(joiner),
             level_raiser: Arc::clone(level_raiser),
             pass: tokio::sync::Mutex::default(),

@@ -16,33 +16,15 @@ use crate::store::Store;
 
 /// Opens the member when the node starts, and again after a forced recovery.
 pub(crate) struct MetaMember {
-    store: Arc<Store>,
-    net: RaftNet,
-    receiver: Receiver,
-    meta: Arc<Meta>,
-    advisories: Arc<Advisories>,
-    shutdown: Shutdown,
+    pub(crate) store: Arc<Store>,
+    pub(crate) net: RaftNet,
+    pub(crate) receiver: Receiver,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) advisories: Arc<Advisories>,
+    pub(crate) shutdown: Shutdown,
 }
 
 impl MetaMember {
-    pub(crate) fn new(
-        store: &Arc<Store>,
-        net: &RaftNet,
-        receiver: &Receiver,
-        meta: &Arc<Meta>,
-        advisories: &Arc<Advisories>,
-        shutdown: &Shutdown,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            store: Arc::clone(store),
-            net: net.clone(),
-            receiver: receiver.clone(),
-            meta: Arc::clone(meta),
-            advisories: Arc::clone(advisories),
-            shutdown: shutdown.clone(),
-        })
-    }
-
     pub(crate) async fn open(self: &Arc<Self>) -> anyhow::Result<RaftGroup> {
         let params = GroupParams {
             kind: GroupKind::Meta,

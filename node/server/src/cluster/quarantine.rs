@@ -24,30 +24,14 @@ const POLL: Duration = Duration::from_millis(100);
 
 /// Stops the node from voting and serving.
 pub(crate) struct Quarantine {
-    store: Arc<Store>,
-    meta: Arc<Meta>,
-    nodes: Arc<Nodes>,
-    streams: Arc<LocalStreams>,
-    shutdown: Shutdown,
+    pub(crate) store: Arc<Store>,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) nodes: Arc<Nodes>,
+    pub(crate) streams: Arc<LocalStreams>,
+    pub(crate) shutdown: Shutdown,
 }
 
 impl Quarantine {
-    pub(crate) fn new(
-        store: &Arc<Store>,
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-        streams: &Arc<LocalStreams>,
-        shutdown: &Shutdown,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            store: Arc::clone(store),
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            streams: Arc::clone(streams),
-            shutdown: shutdown.clone(),
-        })
-    }
-
     /// Quarantines the node until the process ends. Its replicas and its member of the catalog's Raft group stop, and
     /// clients are turned away. Saves nothing. Does not yield between replicas, because none may vote in the meantime.
     pub(crate) async fn enter(&self, why: &str) {

@@ -20,30 +20,14 @@ const RETRY_REJECTED: Duration = Duration::from_secs(5);
 
 /// Registers the node's incarnation, addresses and topology.
 pub(crate) struct Registration {
-    config: Arc<NodeConfig>,
-    store: Arc<Store>,
-    meta: Arc<Meta>,
-    quarantine: Arc<Quarantine>,
-    shutdown: Shutdown,
+    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) store: Arc<Store>,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) quarantine: Arc<Quarantine>,
+    pub(crate) shutdown: Shutdown,
 }
 
 impl Registration {
-    pub(crate) fn new(
-        config: &Arc<NodeConfig>,
-        store: &Arc<Store>,
-        meta: &Arc<Meta>,
-        quarantine: &Arc<Quarantine>,
-        shutdown: &Shutdown,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            config: Arc::clone(config),
-            store: Arc::clone(store),
-            meta: Arc::clone(meta),
-            quarantine: Arc::clone(quarantine),
-            shutdown: shutdown.clone(),
-        })
-    }
-
     /// Retries until the catalog's entry for this node is current. A rejection quarantines the node.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut last_rejection = None;

@@ -36,7 +36,7 @@ use crate::meta::nodes::Nodes;
 use crate::meta::{Meta, MetaError};
 use crate::peer::requests::{DeclareLost, MemberQuery, MemberReport};
 use crate::runtime::{Shutdown, random_id};
-use crate::shard::LocalStreams;
+use crate::shard::{Handles, LocalStreams};
 use crate::store::Store;
 use crate::{meta, peer};
 
@@ -94,23 +94,16 @@ pub(crate) struct Plan {
 }
 
 impl ForcedRecovery {
-    pub(crate) fn new(
-        store: &Arc<Store>,
-        transport: &NodeTransport,
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-        streams: &Arc<LocalStreams>,
-        meta_member: &Arc<MetaMember>,
-        shutdown: &Shutdown,
-    ) -> Arc<Self> {
+    pub(crate) fn new(handles: &Handles, meta_member: &Arc<MetaMember>) -> Arc<Self> {
+        let Handles { store, transport, meta, nodes, streams, shutdown, .. } = handles.clone();
         Arc::new(Self {
-            store: Arc::clone(store),
-            transport: transport.clone(),
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            streams: Arc::clone(streams),
+            store,
+            transport,
+            meta,
+            nodes,
+            streams,
             meta_member: Arc::clone(meta_member),
-            shutdown: shutdown.clone(),
+            shutdown,
             running: tokio::sync::Mutex::default(),
         })
     }

@@ -30,40 +30,17 @@ const REPEAT_POLLS: u64 = 4;
 
 /// Keeps [`Space`] current.
 pub(crate) struct SpaceWatch {
-    store: Arc<Store>,
-    space: Arc<Space>,
-    memory: Arc<Memory>,
-    limits: Arc<NodeLimits>,
-    transport: NodeTransport,
-    meta: Arc<Meta>,
-    advisories: Arc<Advisories>,
-    streams: Arc<LocalStreams>,
+    pub(crate) store: Arc<Store>,
+    pub(crate) space: Arc<Space>,
+    pub(crate) memory: Arc<Memory>,
+    pub(crate) limits: Arc<NodeLimits>,
+    pub(crate) transport: NodeTransport,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) advisories: Arc<Advisories>,
+    pub(crate) streams: Arc<LocalStreams>,
 }
 
 impl SpaceWatch {
-    #[expect(clippy::too_many_arguments, reason = "one for each component")]
-    pub(crate) fn new(
-        store: &Arc<Store>,
-        space: &Arc<Space>,
-        memory: &Arc<Memory>,
-        limits: &Arc<NodeLimits>,
-        transport: &NodeTransport,
-        meta: &Arc<Meta>,
-        advisories: &Arc<Advisories>,
-        streams: &Arc<LocalStreams>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            store: Arc::clone(store),
-            space: Arc::clone(space),
-            memory: Arc::clone(memory),
-            limits: Arc::clone(limits),
-            transport: transport.clone(),
-            meta: Arc::clone(meta),
-            advisories: Arc::clone(advisories),
-            streams: Arc::clone(streams),
-        })
-    }
-
     /// Runs until the node stops.
     pub(crate) async fn run(self: Arc<Self>, shutdown: Shutdown) {
         for count in 0_u64.. {

@@ -20,7 +20,6 @@ use super::api::{Answer, ok};
 use super::client_api::ApiStats;
 use super::stream_info::StreamInfos;
 use super::streams::stepdown_error;
-use crate::config::NodeConfig;
 use crate::meta::Meta;
 use crate::meta::accounts::Accounts;
 use crate::meta::formats::Formats;
@@ -28,7 +27,7 @@ use crate::meta::nodes::Nodes;
 use crate::peer;
 use crate::peer::requests::{StreamUsage, UsageQuery};
 use crate::runtime::TimeSlice;
-use crate::shard::{LocalStreams, confirms_lease};
+use crate::shard::{Handles, LocalStreams, confirms_lease};
 
 /// A node that takes longer to report its usage is left out.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -56,29 +55,19 @@ impl StreamUsage {
 }
 
 impl AccountApi {
-    #[expect(clippy::too_many_arguments, reason = "one for each component")]
-    pub(crate) fn new(
-        transport: &NodeTransport,
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-        accounts: &Arc<Accounts>,
-        formats: &Arc<Formats>,
-        streams: &Arc<LocalStreams>,
-        api_stats: &Arc<ApiStats>,
-        stream_infos: &Arc<StreamInfos>,
-        config: &NodeConfig,
-    ) -> Arc<Self> {
+    pub(crate) fn new(handles: &Handles, api_stats: &Arc<ApiStats>, stream_infos: &Arc<StreamInfos>) -> Arc<Self> {
+        let Handles { transport, meta, nodes, accounts, formats, streams, .. } = handles.clone();
         Arc::new(Self {
-            transport: transport.clone(),
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            accounts: Arc::clone(accounts),
-            formats: Arc::clone(formats),
-            streams: Arc::clone(streams),
+            transport,
+            meta,
+            nodes,
+            accounts,
+            formats,
+            streams,
             api_stats: Arc::clone(api_stats),
             stream_infos: Arc::clone(stream_infos),
-            limits: *config.budget.limits(),
-            domain: config.nats.domain.clone().unwrap_or_default(),
+            limits: *handles.config.budget.limits(),
+            domain: handles.config.nats.domain.clone().unwrap_or_default(),
         })
     }
 

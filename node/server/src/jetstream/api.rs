@@ -22,10 +22,11 @@ use crate::meta::nodes::Nodes;
 use crate::peer;
 use crate::peer::CallError;
 use crate::peer::requests::ApiCall;
-use crate::shard::LocalStreams;
+use crate::runtime::shared;
 use crate::shard::held::Lane;
 use crate::shard::routes::LeaderLocation;
 use crate::shard::threads::CONTROL;
+use crate::shard::{Handles, LocalStreams};
 
 /// How many times a request may be forwarded. Leadership may move while it is in flight.
 const HOPS_MAX: u8 = 3;
@@ -67,23 +68,9 @@ pub(crate) fn ok<T: serde::Serialize>(route: &ApiRoute<'_>, payload: &T) -> Answ
 }
 
 impl ApiRelay {
-    pub(crate) fn new(
-        transport: &NodeTransport,
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-        streams: &Arc<LocalStreams>,
-        endpoints: &Arc<Endpoints>,
-        budget: &Arc<MemoryBudget>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            transport: transport.clone(),
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            streams: Arc::clone(streams),
-            endpoints: Arc::clone(endpoints),
-            slots: ApiSlots::new(budget),
-            budget: Arc::clone(budget),
-        })
+    pub(crate) fn new(handles: &Handles, endpoints: &Arc<Endpoints>) -> Arc<Self> {
+        let Handles { transport, meta, nodes, streams, budget, .. } = handles;
+        shared!(Self { transport, meta, nodes, streams, endpoints, slots: ApiSlots::new(budget), budget })
     }
 
     /// Executes a request that `peer` has forwarded, and returns the body of its response.

@@ -18,10 +18,10 @@ use super::api_slots::{ApiSlots, OVERLOADED};
 use super::copy::requests::{CopyApi, imported_stream};
 use super::large_replies::until_capacity;
 use super::reply_size;
-use crate::shard::LocalStreams;
 use crate::shard::advisories::Advisories;
 use crate::shard::catch_up::CatchUp;
 use crate::shard::held::{Lane, OwnedMessage};
+use crate::shard::{Handles, LocalStreams};
 
 /// Requests since the node started, by account.
 pub(crate) struct ApiStats(Mutex<BTreeMap<Account, (u64, u64)>>);
@@ -64,27 +64,23 @@ pub(crate) struct ClientApi {
 }
 
 impl ClientApi {
-    #[expect(clippy::too_many_arguments, reason = "one for each component")]
     pub(crate) fn new(
-        broker: &Broker,
-        advisories: &Arc<Advisories>,
-        catch_up: &Arc<CatchUp>,
-        streams: &Arc<LocalStreams>,
+        handles: &Handles,
         api_relay: &Arc<ApiRelay>,
         copy_api: &Arc<CopyApi>,
         api_stats: &Arc<ApiStats>,
-        budget: &Arc<MemoryBudget>,
     ) -> Arc<Self> {
+        let Handles { broker, advisories, catch_up, streams, budget, .. } = handles.clone();
         Arc::new(Self {
-            broker: broker.clone(),
-            advisories: Arc::clone(advisories),
-            catch_up: Arc::clone(catch_up),
-            streams: Arc::clone(streams),
+            broker,
+            advisories,
+            catch_up,
+            streams,
             api_relay: Arc::clone(api_relay),
             copy_api: Arc::clone(copy_api),
             api_stats: Arc::clone(api_stats),
-            budget: Arc::clone(budget),
-            slots: ApiSlots::new(budget),
+            budget,
+            slots: ApiSlots::new(&handles.budget),
         })
     }
 

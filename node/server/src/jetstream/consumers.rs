@@ -32,36 +32,16 @@ use crate::shard::catch_up::CatchUp;
 
 /// The consumer endpoints.
 pub(crate) struct ConsumerApi {
-    broker: Broker,
-    meta: Arc<Meta>,
-    nodes: Arc<Nodes>,
-    accounts: Arc<Accounts>,
-    formats: Arc<Formats>,
-    streams: Arc<LocalStreams>,
-    catch_up: Arc<CatchUp>,
+    pub(crate) broker: Broker,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) nodes: Arc<Nodes>,
+    pub(crate) accounts: Arc<Accounts>,
+    pub(crate) formats: Arc<Formats>,
+    pub(crate) streams: Arc<LocalStreams>,
+    pub(crate) catch_up: Arc<CatchUp>,
 }
 
 impl ConsumerApi {
-    pub(crate) fn new(
-        broker: &Broker,
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-        accounts: &Arc<Accounts>,
-        formats: &Arc<Formats>,
-        streams: &Arc<LocalStreams>,
-        catch_up: &Arc<CatchUp>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            broker: broker.clone(),
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            accounts: Arc::clone(accounts),
-            formats: Arc::clone(formats),
-            streams: Arc::clone(streams),
-            catch_up: Arc::clone(catch_up),
-        })
-    }
-
     /// Executes a consumer request.
     pub(super) async fn serve(
         &self,

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use headwater_broker::ConnHandle;
 use headwater_core::ids::Account;
-use headwater_core::memory::MemoryBudget;
 use headwater_credentials::auth_file::SYSTEM_ACCOUNT;
 use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::api::message::parse_msg_get;
@@ -22,7 +21,7 @@ use super::streams::{StreamApi, leader_of};
 use super::turns::{Burst, Queues};
 use crate::meta::Meta;
 use crate::meta::accounts::Accounts;
-use crate::shard::LocalStreams;
+use crate::shard::{Handles, LocalStreams};
 
 const NEEDS_SYSTEM_ACCOUNT: ApiError = ApiError::new(403, 10_003, "this request needs a user of the system account");
 
@@ -43,30 +42,27 @@ pub(crate) struct Endpoints {
 }
 
 impl Endpoints {
-    #[expect(clippy::too_many_arguments, reason = "one for each component")]
     pub(crate) fn new(
-        meta: &Arc<Meta>,
-        accounts: &Arc<Accounts>,
-        streams: &Arc<LocalStreams>,
+        handles: &Handles,
         account_api: &Arc<AccountApi>,
         snapshot_api: &Arc<SnapshotApi>,
         consumer_api: &Arc<ConsumerApi>,
         stream_infos: &Arc<StreamInfos>,
         stream_api: &Arc<StreamApi>,
         removals: &Arc<Removals>,
-        budget: &Arc<MemoryBudget>,
     ) -> Arc<Self> {
+        let Handles { meta, accounts, streams, .. } = handles.clone();
         Arc::new(Self {
-            meta: Arc::clone(meta),
-            streams: Arc::clone(streams),
+            meta,
+            streams,
             account_api: Arc::clone(account_api),
             snapshot_api: Arc::clone(snapshot_api),
             consumer_api: Arc::clone(consumer_api),
             stream_infos: Arc::clone(stream_infos),
             stream_api: Arc::clone(stream_api),
             removals: Arc::clone(removals),
-            accounts: Arc::clone(accounts),
-            large_replies: LargeReplies::new(budget),
+            accounts,
+            large_replies: LargeReplies::new(&handles.budget),
             bursts: Queues::new(),
         })
     }

@@ -27,13 +27,13 @@ const NO_MOVE: ApiError = ApiError::new(400, 10_129, "stream reconfiguration not
 
 /// The endpoints that take replicas off a node.
 pub(crate) struct Removals {
-    meta: Arc<Meta>,
-    nodes: Arc<Nodes>,
-    placer: Arc<Placer>,
-    streams: Arc<LocalStreams>,
-    catch_up: Arc<CatchUp>,
-    mover: Arc<Mover>,
-    stream_infos: Arc<StreamInfos>,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) nodes: Arc<Nodes>,
+    pub(crate) placer: Arc<Placer>,
+    pub(crate) streams: Arc<LocalStreams>,
+    pub(crate) catch_up: Arc<CatchUp>,
+    pub(crate) mover: Arc<Mover>,
+    pub(crate) stream_infos: Arc<StreamInfos>,
 }
 
 fn because(error: ApiError, why: impl std::fmt::Display) -> ApiError {
@@ -51,26 +51,6 @@ fn move_error(e: BalanceError) -> ApiError {
 }
 
 impl Removals {
-    pub(crate) fn new(
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-        placer: &Arc<Placer>,
-        streams: &Arc<LocalStreams>,
-        catch_up: &Arc<CatchUp>,
-        mover: &Arc<Mover>,
-        stream_infos: &Arc<StreamInfos>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            placer: Arc::clone(placer),
-            streams: Arc::clone(streams),
-            catch_up: Arc::clone(catch_up),
-            mover: Arc::clone(mover),
-            stream_infos: Arc::clone(stream_infos),
-        })
-    }
-
     /// Replaces one replica of a stream that this node leads.
     pub(super) async fn peer(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
         let request = self.parse(payload)?;

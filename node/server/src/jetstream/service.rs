@@ -24,33 +24,15 @@ const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Keeps no state. Backpressure is recorded in each session's [`Turn`].
 #[derive(Clone)]
 pub(crate) struct Service {
-    wal: Wal,
-    broker: Broker,
-    streams: Arc<LocalStreams>,
-    client_api: Arc<ClientApi>,
-    ingress: Arc<Ingress>,
-    snapshot_api: Arc<SnapshotApi>,
+    pub(crate) wal: Wal,
+    pub(crate) broker: Broker,
+    pub(crate) streams: Arc<LocalStreams>,
+    pub(crate) client_api: Arc<ClientApi>,
+    pub(crate) ingress: Arc<Ingress>,
+    pub(crate) snapshot_api: Arc<SnapshotApi>,
 }
 
 impl Service {
-    pub(crate) fn new(
-        wal: &Wal,
-        broker: &Broker,
-        streams: &Arc<LocalStreams>,
-        client_api: &Arc<ClientApi>,
-        ingress: &Arc<Ingress>,
-        snapshot_api: &Arc<SnapshotApi>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            wal: wal.clone(),
-            broker: broker.clone(),
-            streams: Arc::clone(streams),
-            client_api: Arc::clone(client_api),
-            ingress: Arc::clone(ingress),
-            snapshot_api: Arc::clone(snapshot_api),
-        })
-    }
-
     /// Keeps a leaving node from closing a client before it has its answer. True if the request has come too late for
     /// that. It is then answered once the client has reconnected, or dropped if no other node can take the client.
     fn defers(&self, account: &Account, from: &ConnHandle, msg: &Inbound<'_>) -> bool {

@@ -30,12 +30,12 @@ use super::copy::remotes::Remotes;
 use super::dead_letters::{is_linked, letter_cycle, lists_existing_source};
 use super::placement::{check_update, required_tags};
 use super::stream_info::StreamInfos;
-use crate::config::NodeConfig;
 use crate::meta::accounts::Accounts;
 use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
 use crate::meta::placer::Placer;
 use crate::meta::{Meta, MetaError};
+use crate::shard::Handles;
 use crate::shard::advisories::Advisories;
 use crate::store::limits::Need;
 
@@ -121,31 +121,25 @@ fn config_bytes(config: &StreamConfig) -> usize {
 }
 
 impl StreamCatalog {
-    #[expect(clippy::too_many_arguments, reason = "one for each component")]
     pub(crate) fn new(
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-        accounts: &Arc<Accounts>,
-        formats: &Arc<Formats>,
-        placer: &Arc<Placer>,
-        advisories: &Arc<Advisories>,
-        config: &NodeConfig,
+        handles: &Handles,
         remotes: &Arc<Remotes>,
         groups: &Receiver,
         infos: &Arc<StreamInfos>,
     ) -> Arc<Self> {
+        let Handles { meta, nodes, accounts, formats, placer, advisories, budget, .. } = handles.clone();
         Arc::new(Self {
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            accounts: Arc::clone(accounts),
-            formats: Arc::clone(formats),
-            placer: Arc::clone(placer),
-            advisories: Arc::clone(advisories),
-            budget: Arc::clone(&config.budget),
+            meta,
+            nodes,
+            accounts,
+            formats,
+            placer,
+            advisories,
+            budget,
             groups: groups.clone(),
-            sync_interval: config.nats.sync_interval,
-            keeps_memory_streams_in_memory: config.keeps_memory_streams_in_memory,
-            floor: config.floor,
+            sync_interval: handles.config.nats.sync_interval,
+            keeps_memory_streams_in_memory: handles.config.keeps_memory_streams_in_memory,
+            floor: handles.config.floor,
             remotes: Arc::clone(remotes),
             infos: Arc::clone(infos),
             creating: tokio::sync::Mutex::default(),

@@ -33,8 +33,8 @@ use crate::meta::nodes::Nodes;
 use crate::peer;
 use crate::peer::requests::{InfoQuery, TargetQuery};
 use crate::runtime::join_sliced;
-use crate::shard::LocalStreams;
 use crate::shard::routes::LeaderLocation;
+use crate::shard::{Handles, LocalStreams};
 
 /// How long a create or update waits for the stream to be ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -69,22 +69,9 @@ pub(crate) struct StreamInfos {
 }
 
 impl StreamInfos {
-    pub(crate) fn new(
-        transport: &NodeTransport,
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-        streams: &Arc<LocalStreams>,
-        budget: &Arc<MemoryBudget>,
-        domain: Option<&str>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            transport: transport.clone(),
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            streams: Arc::clone(streams),
-            budget: Arc::clone(budget),
-            domain: domain.unwrap_or_default().to_owned(),
-        })
+    pub(crate) fn new(handles: &Handles, domain: Option<&str>) -> Arc<Self> {
+        let Handles { transport, meta, nodes, streams, budget, .. } = handles.clone();
+        Arc::new(Self { transport, meta, nodes, streams, budget, domain: domain.unwrap_or_default().to_owned() })
     }
 
     /// Waits until the stream's leader has applied the entry's generation, and describes the stream.

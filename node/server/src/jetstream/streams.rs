@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_core::ids::{Account, StreamSeq};
-use headwater_core::memory::MemoryBudget;
 use headwater_core::stream::{Command, Purge, Rejection};
 use headwater_protocol::api::envelope::Success;
 use headwater_protocol::api::error::ApiError;
@@ -23,10 +22,10 @@ use super::stream_info::StreamInfos;
 use crate::cluster::balance::Balancer;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
-use crate::shard::LocalStreams;
 use crate::shard::catch_up::CatchUp;
 use crate::shard::leadership::TransferError;
 use crate::shard::routes::LeaderLocation;
+use crate::shard::{Handles, LocalStreams};
 
 /// How long a creation waits for a permit. By then its client has timed out.
 const CREATION_WAIT_MAX: Duration = Duration::from_secs(30);
@@ -77,26 +76,22 @@ pub(super) fn stepdown_error(e: &TransferError) -> ApiError {
 }
 
 impl StreamApi {
-    #[expect(clippy::too_many_arguments, reason = "one for each component")]
     pub(crate) fn new(
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-        streams: &Arc<LocalStreams>,
-        catch_up: &Arc<CatchUp>,
+        handles: &Handles,
         balancer: &Arc<Balancer>,
         stream_catalog: &Arc<StreamCatalog>,
         stream_infos: &Arc<StreamInfos>,
-        budget: &MemoryBudget,
     ) -> Arc<Self> {
+        let Handles { meta, nodes, streams, catch_up, .. } = handles.clone();
         Arc::new(Self {
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            streams: Arc::clone(streams),
-            catch_up: Arc::clone(catch_up),
+            meta,
+            nodes,
+            streams,
+            catch_up,
             balancer: Arc::clone(balancer),
             stream_catalog: Arc::clone(stream_catalog),
             stream_infos: Arc::clone(stream_infos),
-            creations: tokio::sync::Semaphore::new(budget.concurrent_stream_creations()),
+            creations: tokio::sync::Semaphore::new(handles.budget.concurrent_stream_creations()),
         })
     }
 

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use super::Meta;
 use super::moves::relocation;
 use super::nodes::Nodes;
-use crate::runtime::random_id;
+use crate::runtime::{random_id, shared};
 use crate::store::limits::{Need, NodeLimits};
 use crate::store::memory::Memory;
 use crate::store::space::Space;
@@ -43,14 +43,7 @@ impl Placer {
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
     ) -> Arc<Self> {
-        Arc::new(Self {
-            space: Arc::clone(space),
-            memory: Arc::clone(memory),
-            limits: Arc::clone(limits),
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            short_of_memory: Mutex::default(),
-        })
+        shared!(Self { space, memory, limits, meta, nodes, short_of_memory: Mutex::default() })
     }
 
     /// A stream that `is_reserved` goes to nodes that are short of memory if there are too few others.

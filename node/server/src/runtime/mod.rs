@@ -2,6 +2,7 @@
 
 mod lease;
 mod machine;
+mod shared;
 mod shutdown;
 mod time_slice;
 pub(crate) mod watchdog;
@@ -12,6 +13,7 @@ use tokio::task::JoinHandle;
 
 pub(crate) use self::lease::confirm_lease;
 pub use self::machine::Machine;
+pub(crate) use self::shared::shared;
 pub(crate) use self::shutdown::Shutdown;
 pub(crate) use self::time_slice::{TimeSlice, join_sliced};
 

@@ -19,6 +19,7 @@ use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
 use crate::peer;
 use crate::peer::requests::{AppliedQuery, CatalogBarrier};
+use crate::runtime::shared;
 
 /// The longest wait for the catalog's leader. Clients give up connecting after 2 s.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -49,14 +50,7 @@ impl CatchUp {
         formats: &Arc<Formats>,
         streams: &Arc<LocalStreams>,
     ) -> Arc<Self> {
-        Arc::new(Self {
-            transport: transport.clone(),
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            formats: Arc::clone(formats),
-            streams: Arc::clone(streams),
-            timed_out: Mutex::default(),
-        })
+        shared!(Self { transport, meta, nodes, formats, streams, timed_out: Mutex::default() })
     }
 
     /// Returns when a restarted node knows its streams and its format level. Without a catalog leader it relies on its

@@ -53,13 +53,13 @@ const POLL_MAX: Duration = Duration::from_millis(20);
 /// Announces and transfers the leadership of groups.
 #[derive(Clone)]
 pub(crate) struct Leadership {
-    transport: NodeTransport,
-    nodes: Arc<Nodes>,
-    routes: Arc<Routes>,
-    formats: Arc<Formats>,
-    pauses: Arc<Pauses>,
-    threads: Arc<Threads>,
-    shutdown: Shutdown,
+    pub(crate) transport: NodeTransport,
+    pub(crate) nodes: Arc<Nodes>,
+    pub(crate) routes: Arc<Routes>,
+    pub(crate) formats: Arc<Formats>,
+    pub(crate) pauses: Arc<Pauses>,
+    pub(crate) threads: Arc<Threads>,
+    pub(crate) shutdown: Shutdown,
 }
 
 /// Why a transfer failed. Leadership may move all the same: see [`TransferError::is_in_doubt`].
@@ -98,26 +98,6 @@ impl TransferError {
 }
 
 impl Leadership {
-    pub(crate) fn new(
-        transport: &NodeTransport,
-        nodes: &Arc<Nodes>,
-        routes: &Arc<Routes>,
-        formats: &Arc<Formats>,
-        pauses: &Arc<Pauses>,
-        threads: &Arc<Threads>,
-        shutdown: &Shutdown,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            transport: transport.clone(),
-            nodes: Arc::clone(nodes),
-            routes: Arc::clone(routes),
-            formats: Arc::clone(formats),
-            pauses: Arc::clone(pauses),
-            threads: Arc::clone(threads),
-            shutdown: shutdown.clone(),
-        })
-    }
-
     /// Tells every peer that this node leads the stream.
     pub(super) fn announce(&self, replica: &Replica, term: Term) {
         let (stream, group, is_r1) = (replica.spec().stream, Some(replica.spec().group), !replica.is_replicated());

@@ -8,6 +8,7 @@ pub(crate) mod advisories;
 pub(crate) mod catch_up;
 pub(crate) mod copies;
 pub(crate) mod forwards;
+mod handles;
 pub(crate) mod held;
 mod homes;
 pub(crate) mod leadership;
@@ -35,6 +36,7 @@ use headwater_replica::{Replica, Replicas};
 
 use self::copies::Copies;
 use self::forwards::Forwards;
+pub(crate) use self::handles::Handles;
 use self::held::{Attempt, Held};
 use self::homes::Duty;
 use self::leadership::{Leadership, TransferError};
@@ -49,15 +51,15 @@ use crate::runtime::{TimeSlice, confirm_lease};
 
 /// This node's state for all streams, across all shards: its replicas, a route to every leader, and the request queues.
 pub(crate) struct LocalStreams {
-    nodes: Arc<Nodes>,
-    formats: Arc<Formats>,
-    replicas: Replicas,
-    routes: Arc<Routes>,
-    held: Arc<Held>,
-    forwards: Arc<Forwards>,
-    leadership: Arc<Leadership>,
-    pauses: Arc<Pauses>,
-    threads: Arc<Threads>,
+    pub(crate) nodes: Arc<Nodes>,
+    pub(crate) formats: Arc<Formats>,
+    pub(crate) replicas: Replicas,
+    pub(crate) routes: Arc<Routes>,
+    pub(crate) held: Arc<Held>,
+    pub(crate) forwards: Arc<Forwards>,
+    pub(crate) leadership: Arc<Leadership>,
+    pub(crate) pauses: Arc<Pauses>,
+    pub(crate) threads: Arc<Threads>,
 }
 
 /// Whether a leader has no lease only because its followers' promises have lapsed, as in a short stall of their nodes.
@@ -71,31 +73,6 @@ pub(crate) async fn confirms_lease(replica: &Replica) -> bool {
 }
 
 impl LocalStreams {
-    #[expect(clippy::too_many_arguments, reason = "one for each component")]
-    pub(crate) fn new(
-        nodes: &Arc<Nodes>,
-        formats: &Arc<Formats>,
-        replicas: &Replicas,
-        routes: &Arc<Routes>,
-        held: &Arc<Held>,
-        forwards: &Arc<Forwards>,
-        leadership: &Arc<Leadership>,
-        pauses: &Arc<Pauses>,
-        threads: &Arc<Threads>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            nodes: Arc::clone(nodes),
-            formats: Arc::clone(formats),
-            replicas: replicas.clone(),
-            routes: Arc::clone(routes),
-            held: Arc::clone(held),
-            forwards: Arc::clone(forwards),
-            leadership: Arc::clone(leadership),
-            pauses: Arc::clone(pauses),
-            threads: Arc::clone(threads),
-        })
-    }
-
     pub(crate) fn replicas(&self) -> &Replicas {
         &self.replicas
     }

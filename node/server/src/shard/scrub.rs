@@ -10,8 +10,8 @@ use headwater_storage::blocks::scrub_block;
 use headwater_storage::checkpoint::Checkpoint;
 use parking_lot::Mutex;
 
+use super::Handles;
 use super::LocalStreams;
-use crate::config::NodeConfig;
 use crate::runtime::Shutdown;
 use crate::store::Store;
 
@@ -39,18 +39,14 @@ pub(crate) struct ScrubStats {
 }
 
 impl Scrubber {
-    pub(crate) fn new(
-        config: &NodeConfig,
-        store: &Arc<Store>,
-        streams: &Arc<LocalStreams>,
-        shutdown: &Shutdown,
-    ) -> Arc<Self> {
+    pub(crate) fn new(handles: &Handles) -> Arc<Self> {
+        let Handles { store, streams, shutdown, .. } = handles.clone();
         Arc::new(Self {
-            store: Arc::clone(store),
-            streams: Arc::clone(streams),
-            shutdown: shutdown.clone(),
-            bytes_per_second: config.scrub_rate,
-            interval: config.scrub_every,
+            store,
+            streams,
+            shutdown,
+            bytes_per_second: handles.config.scrub_rate,
+            interval: handles.config.scrub_every,
             stats: Mutex::default(),
         })
     }

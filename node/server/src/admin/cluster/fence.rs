@@ -32,8 +32,8 @@ pub(crate) const NODE_HOLDER: &str = "meta-leader/";
 
 /// Acquires, verifies and releases fences through the catalog.
 pub(crate) struct Fences {
-    meta: Arc<Meta>,
-    nodes: Arc<Nodes>,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) nodes: Arc<Nodes>,
 }
 
 /// `POST /v1/fence`.
@@ -73,10 +73,6 @@ pub(crate) async fn post(
 }
 
 impl Fences {
-    pub(crate) fn new(meta: &Arc<Meta>, nodes: &Arc<Nodes>) -> Arc<Self> {
-        Arc::new(Self { meta: Arc::clone(meta), nodes: Arc::clone(nodes) })
-    }
-
     /// Renews the holder's fence if it is live, and otherwise acquires a new one.
     pub(crate) async fn acquire(&self, holder: &str, ttl_ms: u64) -> Result<FenceNumber, Refusal> {
         let ttl_ns = ttl_ms.saturating_mul(1_000_000);

@@ -42,12 +42,12 @@ const APPLY_POLL: Duration = Duration::from_millis(10);
 
 /// Describes nodes and changes their state.
 pub(crate) struct NodeAdmin {
-    transport: NodeTransport,
-    meta: Arc<Meta>,
-    nodes: Arc<Nodes>,
-    formats: Arc<Formats>,
-    admission: Arc<PeerAdmission>,
-    scheme: &'static str,
+    pub(crate) transport: NodeTransport,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) nodes: Arc<Nodes>,
+    pub(crate) formats: Arc<Formats>,
+    pub(crate) admission: Arc<PeerAdmission>,
+    pub(crate) scheme: &'static str,
 }
 
 /// `GET /v1/nodes`.
@@ -113,24 +113,6 @@ pub(crate) async fn forget(
 }
 
 impl NodeAdmin {
-    pub(crate) fn new(
-        transport: &NodeTransport,
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-        formats: &Arc<Formats>,
-        admission: &Arc<PeerAdmission>,
-        scheme: &'static str,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            transport: transport.clone(),
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            formats: Arc::clone(formats),
-            admission: Arc::clone(admission),
-            scheme,
-        })
-    }
-
     async fn set(&self, name: String, state: NodeState, call: &Call) -> Result<Json<NodeReport>, Refusal> {
         let (body, node) = (call.parse::<NodeChange>()?, NodeName::new(name));
         let leader = self.write(&node, state, body.fence).await?;

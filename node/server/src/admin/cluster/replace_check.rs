@@ -31,11 +31,11 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Compares two rounds of reports from every node.
 pub(crate) struct ReplaceChecker {
-    transport: NodeTransport,
-    meta: Arc<Meta>,
-    nodes: Arc<Nodes>,
-    reporter: Arc<Reporter>,
-    admin_relay: Arc<AdminRelay>,
+    pub(crate) transport: NodeTransport,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) nodes: Arc<Nodes>,
+    pub(crate) reporter: Arc<Reporter>,
+    pub(crate) admin_relay: Arc<AdminRelay>,
 }
 
 pub(crate) async fn get(
@@ -49,22 +49,6 @@ pub(crate) async fn get(
 }
 
 impl ReplaceChecker {
-    pub(crate) fn new(
-        transport: &NodeTransport,
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-        reporter: &Arc<Reporter>,
-        admin_relay: &Arc<AdminRelay>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            transport: transport.clone(),
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            reporter: Arc::clone(reporter),
-            admin_relay: Arc::clone(admin_relay),
-        })
-    }
-
     /// Gets the answer of the catalog's leader. Another node's catalog may lack the newest streams.
     pub(crate) async fn check(&self, name: &str) -> Result<ReplaceCheck, Refusal> {
         let Some(leader) = self.meta.leader().filter(|leader| *leader != self.nodes.own_id()) else {

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 
 use super::millis;
 use crate::admin::streams::consumers::oldest_messages_here;
-use crate::runtime::{TimeSlice, spawn};
+use crate::runtime::{TimeSlice, shared, spawn};
 use crate::shard::LocalStreams;
 
 const CONSUMERS_SHOWN: usize = 10;
@@ -69,11 +69,7 @@ pub(super) struct LagCache {
 
 impl LagCache {
     pub(super) fn new(streams: &Arc<LocalStreams>) -> Arc<Self> {
-        Arc::new(Self {
-            streams: Arc::clone(streams),
-            counted: Mutex::default(),
-            counting: Arc::new(Semaphore::new(1)),
-        })
+        shared!(Self { streams, counted: Mutex::default(), counting: Arc::new(Semaphore::new(1)) })
     }
 
     pub(super) fn get(&self, stream: StreamId) -> Option<Lag> {

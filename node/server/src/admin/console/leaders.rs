@@ -18,8 +18,8 @@ use crate::admin::http::relay::{AdminRelay, FromPeer, PeerError};
 use crate::admin::streams::catalog::check_account;
 use crate::admin::streams::consumers::is_leader;
 use crate::meta::Meta;
-use crate::shard::LocalStreams;
 use crate::shard::routes::LeaderLocation;
+use crate::shard::{Handles, LocalStreams};
 
 /// The leader abandons a read after this time. The page waits a little longer.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -75,10 +75,11 @@ pub(crate) struct Leaders {
 }
 
 impl Leaders {
-    pub(crate) fn new(meta: &Arc<Meta>, streams: &Arc<LocalStreams>, relay: &Arc<AdminRelay>) -> Arc<Self> {
+    pub(crate) fn new(handles: &Handles, relay: &Arc<AdminRelay>) -> Arc<Self> {
+        let Handles { meta, streams, .. } = handles.clone();
         Arc::new(Self {
-            meta: Arc::clone(meta),
-            streams: Arc::clone(streams),
+            meta,
+            streams,
             relay: Arc::clone(relay),
             message_reads: Arc::new(Semaphore::new(MESSAGE_READS_MAX)),
             removal_counts: Arc::new(Semaphore::new(MESSAGE_READS_MAX)),

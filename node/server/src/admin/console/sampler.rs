@@ -16,8 +16,8 @@ use crate::admin::node::memory;
 use crate::admin::node::memory_holders::holders;
 use crate::admin::node::recovery::Reporter;
 use crate::meta::nodes::Nodes;
-use crate::runtime::{TimeSlice, blocking};
-use crate::shard::LocalStreams;
+use crate::runtime::{TimeSlice, blocking, shared};
+use crate::shard::{Handles, LocalStreams};
 use crate::store::memory::Memory;
 use crate::store::space::Space;
 
@@ -39,23 +39,9 @@ pub(crate) struct Sampler {
 }
 
 impl Sampler {
-    pub(crate) fn new(
-        space: &Arc<Space>,
-        memory: &Arc<Memory>,
-        broker: &Broker,
-        nodes: &Arc<Nodes>,
-        streams: &Arc<LocalStreams>,
-        reporter: &Arc<Reporter>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            space: Arc::clone(space),
-            memory: Arc::clone(memory),
-            broker: broker.clone(),
-            nodes: Arc::clone(nodes),
-            streams: Arc::clone(streams),
-            reporter: Arc::clone(reporter),
-            lag: LagCache::new(streams),
-        })
+    pub(crate) fn new(handles: &Handles, reporter: &Arc<Reporter>) -> Arc<Self> {
+        let Handles { space, memory, broker, nodes, streams, .. } = handles;
+        shared!(Self { space, memory, broker, nodes, streams, reporter, lag: LagCache::new(streams) })
     }
 
     pub(super) async fn summary(&self) -> Summary {

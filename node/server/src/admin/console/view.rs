@@ -27,6 +27,7 @@ use crate::admin::streams::planner;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
 use crate::runtime::blocking;
+use crate::shard::Handles;
 
 /// Viewers of the same page share one response for this long. A browser asks once a second.
 const PAGE_LIFETIME: Duration = Duration::from_millis(900);
@@ -73,17 +74,17 @@ struct NodeView<'a> {
 
 impl Console {
     pub(crate) fn new(
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
+        handles: &Handles,
         node_admin: &Arc<NodeAdmin>,
         sampler: &Arc<Sampler>,
         relay: &Arc<AdminRelay>,
     ) -> Arc<Self> {
+        let Handles { meta, nodes, .. } = handles.clone();
         Arc::new(Self {
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
+            meta,
+            nodes,
             node_admin: Arc::clone(node_admin),
-            gatherer: Gatherer { own: nodes.own_id(), sampler: Arc::clone(sampler), relay: Arc::clone(relay) },
+            gatherer: Gatherer { own: handles.nodes.own_id(), sampler: Arc::clone(sampler), relay: Arc::clone(relay) },
             cache: Mutex::default(),
         })
     }

@@ -37,9 +37,9 @@ const ANSWER_BYTES_MAX: usize = 16 << 20;
 
 /// Calls other nodes' admin APIs.
 pub(crate) struct AdminRelay {
-    transport: NodeTransport,
-    meta: Arc<Meta>,
-    nodes: Arc<Nodes>,
+    pub(crate) transport: NodeTransport,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) nodes: Arc<Nodes>,
 }
 
 /// Marks a request that a peer forwarded. It is already authorized, and is not forwarded again.
@@ -58,10 +58,6 @@ pub(crate) enum PeerError {
 }
 
 impl AdminRelay {
-    pub(crate) fn new(transport: &NodeTransport, meta: &Arc<Meta>, nodes: &Arc<Nodes>) -> Arc<Self> {
-        Arc::new(Self { transport: transport.clone(), meta: Arc::clone(meta), nodes: Arc::clone(nodes) })
-    }
-
     /// Sends a `GET` to another node, and parses the JSON answer.
     pub(crate) async fn get<A: serde::de::DeserializeOwned + Send + 'static>(
         &self,

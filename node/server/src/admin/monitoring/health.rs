@@ -27,8 +27,8 @@ use crate::config::NodeConfig;
 use crate::meta::Meta;
 use crate::meta::accounts::Accounts;
 use crate::meta::nodes::Nodes;
-use crate::runtime::TimeSlice;
-use crate::shard::LocalStreams;
+use crate::runtime::{TimeSlice, shared};
+use crate::shard::{Handles, LocalStreams};
 use crate::store::space::Space;
 
 type Health = (StatusCode, Json<Value>);
@@ -133,21 +133,9 @@ pub(crate) async fn healthz(
 }
 
 impl Probes {
-    pub(crate) fn new(
-        transport: &NodeTransport,
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-        streams: &Arc<LocalStreams>,
-        reporter: &Arc<Reporter>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            transport: transport.clone(),
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            streams: Arc::clone(streams),
-            reporter: Arc::clone(reporter),
-            is_serving: AtomicBool::default(),
-        })
+    pub(crate) fn new(handles: &Handles, reporter: &Arc<Reporter>) -> Arc<Self> {
+        let Handles { transport, meta, nodes, streams, .. } = handles;
+        shared!(Self { transport, meta, nodes, streams, reporter, is_serving: AtomicBool::default() })
     }
 
     pub(crate) fn is_serving(&self) -> bool {

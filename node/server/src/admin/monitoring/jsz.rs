@@ -44,13 +44,13 @@ const SMALL_PAGE_BYTES: usize = 4 << 20;
 
 /// Builds the JetStream sections of `/jsz` and `/varz`.
 pub(crate) struct Jsz {
-    config: Arc<NodeConfig>,
-    space: Arc<Space>,
-    meta: Arc<Meta>,
-    nodes: Arc<Nodes>,
-    accounts: Arc<Accounts>,
-    streams: Arc<LocalStreams>,
-    api_stats: Arc<ApiStats>,
+    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) space: Arc<Space>,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) nodes: Arc<Nodes>,
+    pub(crate) accounts: Arc<Accounts>,
+    pub(crate) streams: Arc<LocalStreams>,
+    pub(crate) api_stats: Arc<ApiStats>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -200,26 +200,6 @@ pub(crate) async fn get(
 }
 
 impl Jsz {
-    pub(crate) fn new(
-        config: &Arc<NodeConfig>,
-        space: &Arc<Space>,
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-        accounts: &Arc<Accounts>,
-        streams: &Arc<LocalStreams>,
-        api_stats: &Arc<ApiStats>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            config: Arc::clone(config),
-            space: Arc::clone(space),
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            accounts: Arc::clone(accounts),
-            streams: Arc::clone(streams),
-            api_stats: Arc::clone(api_stats),
-        })
-    }
-
     /// The accounts that have JetStream, sorted.
     fn account_names(&self) -> Vec<String> {
         let has_jetstream = |name: &String| self.accounts.limits(name).is_none_or(|limits| !limits.lacks_jetstream);

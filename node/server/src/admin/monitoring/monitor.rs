@@ -22,6 +22,7 @@ use crate::config::NodeConfig;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
 use crate::runtime::blocking;
+use crate::shard::Handles;
 
 const INDEX: &str = "livez healthz readyz metrics varz jsz connz subsz routez leafz gatewayz accountz accstatz v1/config v1/memory v1/recovery v1/restart-check ui";
 
@@ -76,21 +77,14 @@ pub(crate) async fn varz(State(varz): State<Arc<Varz>>) -> Json<Value> {
 }
 
 impl Varz {
-    pub(crate) fn new(
-        config: &Arc<NodeConfig>,
-        transport: &NodeTransport,
-        broker: &Broker,
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-        jsz: &Arc<Jsz>,
-        maintenance: &Arc<MaintenanceMode>,
-    ) -> Arc<Self> {
+    pub(crate) fn new(handles: &Handles, jsz: &Arc<Jsz>, maintenance: &Arc<MaintenanceMode>) -> Arc<Self> {
+        let Handles { config, transport, broker, meta, nodes, .. } = handles.clone();
         Arc::new(Self {
-            config: Arc::clone(config),
-            transport: transport.clone(),
-            broker: broker.clone(),
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
+            config,
+            transport,
+            broker,
+            meta,
+            nodes,
             jsz: Arc::clone(jsz),
             maintenance: Arc::clone(maintenance),
             cpu: process::CpuMeter::start(),

@@ -17,7 +17,7 @@ use crate::cluster::balance::holds::Holds;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
 use crate::runtime::{Shutdown, spawn};
-use crate::shard::LocalStreams;
+use crate::shard::{Handles, LocalStreams};
 
 /// The longest maintenance window (ms).
 const TTL_MS_MAX: u64 = 3_600_000;
@@ -90,19 +90,9 @@ pub(crate) async fn post(
 }
 
 impl MaintenanceMode {
-    pub(crate) fn new(
-        meta: &Arc<Meta>,
-        holds: &Arc<Holds>,
-        streams: &Arc<LocalStreams>,
-        shutdown: &Shutdown,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            meta: Arc::clone(meta),
-            holds: Arc::clone(holds),
-            streams: Arc::clone(streams),
-            shutdown: shutdown.clone(),
-            window: Window::default(),
-        })
+    pub(crate) fn new(handles: &Handles, holds: &Arc<Holds>) -> Arc<Self> {
+        let Handles { meta, streams, shutdown, .. } = handles.clone();
+        Arc::new(Self { meta, holds: Arc::clone(holds), streams, shutdown, window: Window::default() })
     }
 
     pub(crate) fn remaining(&self) -> Option<Duration> {

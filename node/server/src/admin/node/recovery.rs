@@ -35,12 +35,12 @@ const META_DURABILITY: Durability =
 
 /// Reports on every replica of this node.
 pub(crate) struct Reporter {
-    store: Arc<Store>,
-    space: Arc<Space>,
-    meta: Arc<Meta>,
-    nodes: Arc<Nodes>,
-    formats: Arc<Formats>,
-    streams: Arc<LocalStreams>,
+    pub(crate) store: Arc<Store>,
+    pub(crate) space: Arc<Space>,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) nodes: Arc<Nodes>,
+    pub(crate) formats: Arc<Formats>,
+    pub(crate) streams: Arc<LocalStreams>,
 }
 
 pub(crate) async fn get(
@@ -71,24 +71,6 @@ fn origin_report(info: SourceInfo) -> OriginReport {
 }
 
 impl Reporter {
-    pub(crate) fn new(
-        store: &Arc<Store>,
-        space: &Arc<Space>,
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-        formats: &Arc<Formats>,
-        streams: &Arc<LocalStreams>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            store: Arc::clone(store),
-            space: Arc::clone(space),
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            formats: Arc::clone(formats),
-            streams: Arc::clone(streams),
-        })
-    }
-
     /// The last recovery, the counts and the replay estimate of every open replica.
     pub(crate) async fn details(&self) -> (NodeDetails, NodeReplays) {
         let mut replays = NodeReplays::new();

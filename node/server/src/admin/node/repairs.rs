@@ -22,6 +22,7 @@ use crate::admin::cluster::replace_check::ReplaceChecker;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
 use crate::runtime::Shutdown;
+use crate::shard::Handles;
 use crate::store::Store;
 use crate::store::repair::{ANSWER_TIMEOUT, Answer, REQUEST, StoreOrigin};
 use crate::store::space::Space;
@@ -45,20 +46,18 @@ pub(crate) struct Repairs {
 
 impl Repairs {
     pub(crate) fn new(
-        store: &Arc<Store>,
+        handles: &Handles,
         origin: StoreOrigin,
-        space: &Arc<Space>,
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
         reporter: &Arc<Reporter>,
         replace_checker: &Arc<ReplaceChecker>,
     ) -> Arc<Self> {
+        let Handles { store, space, meta, nodes, .. } = handles.clone();
         Arc::new(Self {
-            store: Arc::clone(store),
+            store,
             origin,
-            space: Arc::clone(space),
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
+            space,
+            meta,
+            nodes,
             reporter: Arc::clone(reporter),
             replace_checker: Arc::clone(replace_checker),
             set_aside_bytes: AtomicU64::default(),

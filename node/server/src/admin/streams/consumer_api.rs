@@ -50,12 +50,12 @@ type Name = Path<(String, String, String)>;
 
 /// Serves at the stream's leader, and relays to it from any other node.
 pub(crate) struct AdminConsumers {
-    meta: Arc<Meta>,
-    nodes: Arc<Nodes>,
-    streams: Arc<LocalStreams>,
-    consumer_api: Arc<ConsumerApi>,
-    fences: Arc<Fences>,
-    admin_relay: Arc<AdminRelay>,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) nodes: Arc<Nodes>,
+    pub(crate) streams: Arc<LocalStreams>,
+    pub(crate) consumer_api: Arc<ConsumerApi>,
+    pub(crate) fences: Arc<Fences>,
+    pub(crate) admin_relay: Arc<AdminRelay>,
 }
 
 #[derive(Deserialize)]
@@ -184,24 +184,6 @@ enum Leader {
 }
 
 impl AdminConsumers {
-    pub(crate) fn new(
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-        streams: &Arc<LocalStreams>,
-        consumer_api: &Arc<ConsumerApi>,
-        fences: &Arc<Fences>,
-        admin_relay: &Arc<AdminRelay>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            streams: Arc::clone(streams),
-            consumer_api: Arc::clone(consumer_api),
-            fences: Arc::clone(fences),
-            admin_relay: Arc::clone(admin_relay),
-        })
-    }
-
     /// The node that answers for a stream's consumers. Only the catalog's leader may say that there is no such stream.
     fn leader(&self, account: &Account, stream: &str) -> Result<Leader, Refusal> {
         let id = self.meta.stream_id(account, stream);

@@ -44,36 +44,16 @@ const FENCE_TTL_MS: u64 = 3_000;
 
 /// Takes at most one step for each stream in a turn.
 pub(crate) struct Planner {
-    meta: Arc<Meta>,
-    nodes: Arc<Nodes>,
-    streams: Arc<LocalStreams>,
-    fences: Arc<Fences>,
-    reporter: Arc<Reporter>,
-    admin_relay: Arc<AdminRelay>,
-    steps: Arc<Steps>,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) nodes: Arc<Nodes>,
+    pub(crate) streams: Arc<LocalStreams>,
+    pub(crate) fences: Arc<Fences>,
+    pub(crate) reporter: Arc<Reporter>,
+    pub(crate) admin_relay: Arc<AdminRelay>,
+    pub(crate) steps: Arc<Steps>,
 }
 
 impl Planner {
-    pub(crate) fn new(
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-        streams: &Arc<LocalStreams>,
-        fences: &Arc<Fences>,
-        reporter: &Arc<Reporter>,
-        admin_relay: &Arc<AdminRelay>,
-        steps: &Arc<Steps>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            streams: Arc::clone(streams),
-            fences: Arc::clone(fences),
-            reporter: Arc::clone(reporter),
-            admin_relay: Arc::clone(admin_relay),
-            steps: Arc::clone(steps),
-        })
-    }
-
     /// Runs until the node stops.
     pub(crate) async fn run(self: Arc<Self>, shutdown: Shutdown) {
         let mut cache = Cache::default();

@@ -39,40 +39,17 @@ const CONCURRENCY: usize = 32;
 
 /// Plans moves while this node leads the catalog, and serves the requests of the catalog's leader.
 pub(crate) struct Balancer {
-    transport: NodeTransport,
-    meta: Arc<Meta>,
-    nodes: Arc<Nodes>,
-    holds: Arc<Holds>,
-    formats: Arc<Formats>,
-    placer: Arc<Placer>,
-    leadership: Arc<Leadership>,
-    mover: Arc<Mover>,
+    pub(crate) transport: NodeTransport,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) nodes: Arc<Nodes>,
+    pub(crate) holds: Arc<Holds>,
+    pub(crate) formats: Arc<Formats>,
+    pub(crate) placer: Arc<Placer>,
+    pub(crate) leadership: Arc<Leadership>,
+    pub(crate) mover: Arc<Mover>,
 }
 
 impl Balancer {
-    #[expect(clippy::too_many_arguments, reason = "one for each component")]
-    pub(crate) fn new(
-        transport: &NodeTransport,
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-        holds: &Arc<Holds>,
-        formats: &Arc<Formats>,
-        placer: &Arc<Placer>,
-        leadership: &Arc<Leadership>,
-        mover: &Arc<Mover>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            transport: transport.clone(),
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            holds: Arc::clone(holds),
-            formats: Arc::clone(formats),
-            placer: Arc::clone(placer),
-            leadership: Arc::clone(leadership),
-            mover: Arc::clone(mover),
-        })
-    }
-
     /// Runs until shutdown is requested.
     pub(crate) async fn run(self: Arc<Self>, shutdown: Shutdown) {
         let (mut policy, mut pace) = (Policy::default(), Pace::default());

@@ -13,13 +13,12 @@ use super::BalanceError;
 use super::holds::Holds;
 use crate::cluster::in_sync::is_in_sync;
 use crate::cluster::members::MemberKeeper;
-use crate::config::NodeConfig;
 use crate::meta::Meta;
 use crate::meta::moves::{relocated, relocation, reversed};
 use crate::meta::nodes::Nodes;
 use crate::meta::placer::Placer;
 use crate::runtime::{TimeSlice, random_id};
-use crate::shard::LocalStreams;
+use crate::shard::{Handles, LocalStreams};
 use crate::store::space::Space;
 
 /// A follower counts as current if it answered within this time and is at most `TRANSFER_LAG_ENTRIES_MAX` behind.
@@ -42,27 +41,18 @@ pub(crate) struct Mover {
 }
 
 impl Mover {
-    #[expect(clippy::too_many_arguments, reason = "one for each component")]
-    pub(crate) fn new(
-        config: &NodeConfig,
-        space: &Arc<Space>,
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-        placer: &Arc<Placer>,
-        holds: &Arc<Holds>,
-        streams: &Arc<LocalStreams>,
-        member_keeper: &Arc<MemberKeeper>,
-    ) -> Arc<Self> {
+    pub(crate) fn new(handles: &Handles, holds: &Arc<Holds>, member_keeper: &Arc<MemberKeeper>) -> Arc<Self> {
+        let Handles { space, meta, nodes, placer, streams, budget, .. } = handles.clone();
         Arc::new(Self {
-            space: Arc::clone(space),
-            budget: Arc::clone(&config.budget),
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            placer: Arc::clone(placer),
+            space,
+            budget,
+            meta,
+            nodes,
+            placer,
             holds: Arc::clone(holds),
-            streams: Arc::clone(streams),
+            streams,
             member_keeper: Arc::clone(member_keeper),
-            configured: config.spread.mode,
+            configured: handles.config.spread.mode,
         })
     }
 

@@ -35,10 +35,10 @@ const TOO_LARGE_FOR_LEADER: ApiError =
     ApiError::new(400, 10_054, "a message above 32 MiB needs format level 4, which the stream's leader lacks");
 
 pub(crate) struct CopyApi {
-    transport: NodeTransport,
-    meta: Arc<Meta>,
-    streams: Arc<LocalStreams>,
-    pub(super) remotes: Arc<Remotes>,
+    pub(crate) transport: NodeTransport,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) streams: Arc<LocalStreams>,
+    pub(crate) remotes: Arc<Remotes>,
 }
 
 /// The stream that a `STREAM.IMPORT` subject names, and any token after it.
@@ -47,20 +47,6 @@ pub(crate) fn imported_stream(subject: &[u8]) -> Option<&str> {
 }
 
 impl CopyApi {
-    pub(crate) fn new(
-        transport: &NodeTransport,
-        meta: &Arc<Meta>,
-        streams: &Arc<LocalStreams>,
-        remotes: &Arc<Remotes>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            transport: transport.clone(),
-            meta: Arc::clone(meta),
-            streams: Arc::clone(streams),
-            remotes: Arc::clone(remotes),
-        })
-    }
-
     /// The response to a client's `STREAM.IMPORT`.
     ///
     /// A token after the stream's name holds the first bytes of a batch that exceeds the maximum payload.

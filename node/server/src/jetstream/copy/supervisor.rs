@@ -15,12 +15,11 @@ use super::feed::FeedTask;
 use super::requests::CopyApi;
 use super::retention;
 use super::slots::Slots;
-use crate::config::NodeConfig;
 use crate::meta::Meta;
 use crate::runtime::{Shutdown, TimeSlice};
-use crate::shard::LocalStreams;
 use crate::shard::copies::Feed;
 use crate::shard::routes::LeaderLocation;
+use crate::shard::{Handles, LocalStreams};
 
 /// Not every change of leadership is signaled, so all copiers are checked this often.
 const RECHECK: Duration = Duration::from_secs(1);
@@ -45,18 +44,14 @@ pub(crate) struct CopySupervisor {
 }
 
 impl CopySupervisor {
-    pub(crate) fn new(
-        config: &NodeConfig,
-        api: &Arc<CopyApi>,
-        streams: &Arc<LocalStreams>,
-        shutdown: &Shutdown,
-    ) -> Self {
+    pub(crate) fn new(handles: &Handles, api: &Arc<CopyApi>) -> Self {
+        let Handles { streams, shutdown, .. } = handles.clone();
         Self {
             api: Arc::clone(api),
-            streams: Arc::clone(streams),
-            shutdown: shutdown.clone(),
+            streams,
+            shutdown,
             running: BTreeMap::new(),
-            slots: Slots::new(&config.budget, config.max_payload),
+            slots: Slots::new(&handles.config.budget, handles.config.max_payload),
         }
     }
 

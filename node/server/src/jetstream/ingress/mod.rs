@@ -19,7 +19,6 @@ use std::time::Duration;
 
 use headwater_broker::{Bottleneck, Broker, ConnHandle, Inbound, Turn};
 use headwater_core::ids::{Account, NodeId, StreamId};
-use headwater_core::memory::MemoryBudget;
 use headwater_raft::Role;
 use headwater_transport::NodeTransport;
 
@@ -28,10 +27,10 @@ use self::handoff::Handoffs;
 use self::late_publishes::LatePublishes;
 use crate::meta::Meta;
 use crate::runtime::Shutdown;
-use crate::shard::LocalStreams;
 use crate::shard::held::{Attempt, Key, Lane};
 use crate::shard::no_responders::reject_publish;
 use crate::shard::outstanding::Outstanding;
+use crate::shard::{Handles, LocalStreams};
 
 /// A held publish stops waiting for backpressure before it would expire. The hard limits still apply.
 const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -61,27 +60,20 @@ pub(crate) struct Ingress {
 }
 
 impl Ingress {
-    pub(crate) fn new(
-        own_id: NodeId,
-        transport: &NodeTransport,
-        broker: &Broker,
-        meta: &Arc<Meta>,
-        streams: &Arc<LocalStreams>,
-        budget: &Arc<MemoryBudget>,
-        shutdown: &Shutdown,
-    ) -> Arc<Self> {
+    pub(crate) fn new(handles: &Handles, own_id: NodeId) -> Arc<Self> {
+        let Handles { transport, broker, meta, streams, shutdown, .. } = handles.clone();
         let shards = streams.threads().count();
         Arc::new(Self {
             handoffs: (0..shards).map(|_| Handoffs::new(shards)).collect(),
-            transport: transport.clone(),
-            broker: broker.clone(),
-            meta: Arc::clone(meta),
-            streams: Arc::clone(streams),
-            shutdown: shutdown.clone(),
+            transport,
+            broker,
+            meta,
+            streams,
+            shutdown,
             held_reads: Box::default(),
             long_gets: (0..shards).map(|_| Arc::default()).collect(),
             own_id,
-            outstanding: Outstanding::new(own_id, streams.routes(), budget),
+            outstanding: Outstanding::new(own_id, handles.streams.routes(), &handles.budget),
             departing_bytes: AtomicUsize::new(0),
             late_publishes: LatePublishes::default(),
             arrivals: Arrivals::default(),

@@ -15,15 +15,9 @@ use crate::meta::placer::Placer;
 
 /// Includes placement and the format level.
 pub(crate) struct CatalogPort {
-    meta: Arc<Meta>,
-    formats: Arc<Formats>,
-    placer: Arc<Placer>,
-}
-
-impl CatalogPort {
-    pub(crate) fn new(meta: &Arc<Meta>, formats: &Arc<Formats>, placer: &Arc<Placer>) -> Arc<Self> {
-        Arc::new(Self { meta: Arc::clone(meta), formats: Arc::clone(formats), placer: Arc::clone(placer) })
-    }
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) formats: Arc<Formats>,
+    pub(crate) placer: Arc<Placer>,
 }
 
 impl CatalogAccess for CatalogPort {

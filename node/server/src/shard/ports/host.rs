@@ -14,6 +14,7 @@ use headwater_storage::flusher::FlushCallback;
 use tokio::sync::Semaphore;
 
 use crate::meta::accounts::Accounts;
+use crate::runtime::shared;
 use crate::shard::threads::Threads;
 use crate::store::Store;
 use crate::store::memory::Memory;
@@ -41,14 +42,7 @@ impl HostPort {
         accounts: &Arc<Accounts>,
         threads: &Arc<Threads>,
     ) -> Arc<Self> {
-        Arc::new(Self {
-            store: Arc::clone(store),
-            space: Arc::clone(space),
-            memory: Arc::clone(memory),
-            accounts: Arc::clone(accounts),
-            threads: Arc::clone(threads),
-            blocking: Arc::new(Semaphore::new(BLOCKING_MAX)),
-        })
+        shared!(Self { store, space, memory, accounts, threads, blocking: Arc::new(Semaphore::new(BLOCKING_MAX)) })
     }
 }
 

@@ -16,14 +16,8 @@ use crate::meta::nodes::Nodes;
 
 /// Maps the replicas' messages to frame kinds.
 pub(crate) struct PeersPort {
-    transport: NodeTransport,
-    nodes: Arc<Nodes>,
-}
-
-impl PeersPort {
-    pub(crate) fn new(transport: &NodeTransport, nodes: &Arc<Nodes>) -> Arc<Self> {
-        Arc::new(Self { transport: transport.clone(), nodes: Arc::clone(nodes) })
-    }
+    pub(crate) transport: NodeTransport,
+    pub(crate) nodes: Arc<Nodes>,
 }
 
 impl Peers for PeersPort {

@@ -9,6 +9,7 @@ use headwater_protocol::copy::Batch;
 use headwater_replica::ports::{PortError, Routing};
 use headwater_replica::{Replica, ReplicaSpec};
 
+use crate::runtime::shared;
 use crate::shard::advisories::Advisories;
 use crate::shard::leadership::Leadership;
 use crate::shard::routes::{LeaderLocation, Routes};
@@ -33,12 +34,7 @@ pub(crate) struct RoutingPort {
 
 impl RoutingPort {
     pub(crate) fn new(routes: &Arc<Routes>, advisories: &Arc<Advisories>, leadership: &Arc<Leadership>) -> Arc<Self> {
-        Arc::new(Self {
-            routes: Arc::clone(routes),
-            advisories: Arc::clone(advisories),
-            leadership: Arc::clone(leadership),
-            dead_letters: OnceLock::new(),
-        })
+        shared!(Self { routes, advisories, leadership, dead_letters: OnceLock::new() })
     }
 
     pub(crate) fn send_dead_letters_to(&self, sink: &Arc<impl DeadLetterSink + 'static>) {

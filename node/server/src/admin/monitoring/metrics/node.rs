@@ -19,36 +19,16 @@ use crate::meta::nodes::Nodes;
 
 /// Reads the values at each scrape.
 pub(crate) struct NodeMetrics {
-    config: Arc<NodeConfig>,
-    transport: NodeTransport,
-    meta: Arc<Meta>,
-    nodes: Arc<Nodes>,
-    formats: Arc<Formats>,
-    maintenance: Arc<MaintenanceMode>,
-    repairs: Arc<Repairs>,
+    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) transport: NodeTransport,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) nodes: Arc<Nodes>,
+    pub(crate) formats: Arc<Formats>,
+    pub(crate) maintenance: Arc<MaintenanceMode>,
+    pub(crate) repairs: Arc<Repairs>,
 }
 
 impl NodeMetrics {
-    pub(crate) fn new(
-        config: &Arc<NodeConfig>,
-        transport: &NodeTransport,
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-        formats: &Arc<Formats>,
-        maintenance: &Arc<MaintenanceMode>,
-        repairs: &Arc<Repairs>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            config: Arc::clone(config),
-            transport: transport.clone(),
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            formats: Arc::clone(formats),
-            maintenance: Arc::clone(maintenance),
-            repairs: Arc::clone(repairs),
-        })
-    }
-
     pub(super) fn budget(&self) -> &MemoryBudget {
         &self.config.budget
     }

@@ -18,30 +18,14 @@ const WAL_FAULT_SECONDS: u64 = 15 * 60;
 
 /// Reads the values at each scrape.
 pub(crate) struct StoreMetrics {
-    store: Arc<Store>,
-    space: Arc<Space>,
-    nodes: Arc<Nodes>,
-    scrubber: Arc<Scrubber>,
-    repairs: Arc<Repairs>,
+    pub(crate) store: Arc<Store>,
+    pub(crate) space: Arc<Space>,
+    pub(crate) nodes: Arc<Nodes>,
+    pub(crate) scrubber: Arc<Scrubber>,
+    pub(crate) repairs: Arc<Repairs>,
 }
 
 impl StoreMetrics {
-    pub(crate) fn new(
-        store: &Arc<Store>,
-        space: &Arc<Space>,
-        nodes: &Arc<Nodes>,
-        scrubber: &Arc<Scrubber>,
-        repairs: &Arc<Repairs>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            store: Arc::clone(store),
-            space: Arc::clone(space),
-            nodes: Arc::clone(nodes),
-            scrubber: Arc::clone(scrubber),
-            repairs: Arc::clone(repairs),
-        })
-    }
-
     pub(super) fn space(&self, registry: &mut Registry) {
         if let Some(space) = self.space.report() {
             gauge(registry, "store_free_bytes", "Bytes free on the store's file system", space.free_bytes);

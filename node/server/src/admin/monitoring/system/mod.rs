@@ -29,6 +29,7 @@ use crate::meta::nodes::Nodes;
 use crate::peer;
 use crate::peer::requests::{AdminCall, AdminReply};
 use crate::runtime::blocking;
+use crate::shard::Handles;
 use crate::shard::held::OwnedMessage;
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -58,20 +59,14 @@ struct Inner {
 }
 
 impl SystemApi {
-    pub(crate) fn new(
-        transport: &NodeTransport,
-        broker: &Broker,
-        meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
-        formats: &Arc<Formats>,
-        routes: &axum::Router,
-    ) -> Self {
+    pub(crate) fn new(handles: &Handles, routes: &axum::Router) -> Self {
+        let Handles { transport, broker, meta, nodes, formats, .. } = handles.clone();
         Self(Arc::new(Inner {
-            transport: transport.clone(),
-            broker: broker.clone(),
-            meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
-            formats: Arc::clone(formats),
+            transport,
+            broker,
+            meta,
+            nodes,
+            formats,
             routes: routes.clone(),
             runtime: tokio::runtime::Handle::current(),
             permits: Mutex::default(),

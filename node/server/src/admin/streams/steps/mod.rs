@@ -13,27 +13,9 @@ use crate::shard::LocalStreams;
 
 /// Takes a step on this node, or names the node that must.
 pub(crate) struct Steps {
-    nodes: Arc<Nodes>,
-    holds: Arc<Holds>,
-    streams: Arc<LocalStreams>,
-    balancer: Arc<Balancer>,
-    fences: Arc<Fences>,
-}
-
-impl Steps {
-    pub(crate) fn new(
-        nodes: &Arc<Nodes>,
-        holds: &Arc<Holds>,
-        streams: &Arc<LocalStreams>,
-        balancer: &Arc<Balancer>,
-        fences: &Arc<Fences>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            nodes: Arc::clone(nodes),
-            holds: Arc::clone(holds),
-            streams: Arc::clone(streams),
-            balancer: Arc::clone(balancer),
-            fences: Arc::clone(fences),
-        })
-    }
+    pub(crate) nodes: Arc<Nodes>,
+    pub(crate) holds: Arc<Holds>,
+    pub(crate) streams: Arc<LocalStreams>,
+    pub(crate) balancer: Arc<Balancer>,
+    pub(crate) fences: Arc<Fences>,
 }
