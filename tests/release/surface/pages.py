@@ -89,6 +89,10 @@ def table(header: list[str], rows: Iterable[list[str]]) -> str:
     return "\n".join([lines[0], "|---" * len(columns) + "|", *lines[1:]]) if lines else ""
 
 
+def link(heading: str) -> str:
+    return f"[{heading}](#{heading.lower().replace(' ', '-')})"
+
+
 def aliases(item: Option | Command) -> str:
     return f" Alias: {', '.join(map(code, item.aliases))}." if item.aliases else ""
 
@@ -115,6 +119,17 @@ def configuration(surface: Surface) -> Iterator[str]:
     yield from (options(by_name["headwater-operator run"]), "## Logging", LOGGING)
 
 
+def option_table(command: str, items: list[Option], seen: dict[str, str]) -> Iterator[str]:
+    """The table of a command, and a sentence for the options that an earlier command describes in the same way."""
+    by_command: dict[str, list[Option]] = {command: []}
+    for item in items:
+        row = options([item])
+        by_command.setdefault(seen.setdefault(row, command) if row and item.flags else command, []).append(item)
+    yield options(by_command.pop(command))
+    for first, repeated in by_command.items():
+        yield f"As in {link(first)}: {', '.join(code(item.syntax) for item in repeated)}."
+
+
 def cli(surface: Surface) -> Iterator[str]:
     elsewhere = {"headwater node": "node", "headwater-operator run": "operator"}
     yield "# CLI reference"
@@ -123,6 +138,7 @@ def cli(surface: Surface) -> Iterator[str]:
     yield table(["Command", "Description"], index)
     plugin = [command for command in surface.commands if command.name.startswith(f"{PLUGIN} ")]
     shared = [item for item in plugin[0].options if all(item in command.options for command in plugin)]
+    seen: dict[str, str] = {}
     for command in surface.commands:
         yield f"{'###' if ' ' in command.name else '##'} {command.name}"
         yield from (sentence(command.about) + aliases(command), f"```text\n{command.usage}\n```")
@@ -131,7 +147,8 @@ def cli(surface: Surface) -> Iterator[str]:
         elif command.name == PLUGIN:
             yield from ("Every command takes these options:", options(shared))
         else:
-            yield options([item for item in command.options if command not in plugin or item not in shared])
+            own = [item for item in command.options if command not in plugin or item not in shared]
+            yield from option_table(command.name, own, seen)
         yield from map(prose, command.notes)
 
 
@@ -165,13 +182,29 @@ def without_repeats(section: str, rows: Iterable[list[str]], seen: dict[str, str
         if first == section:
             yield from ([name, kind, text], *nested)
         else:
-            yield [name, kind, f"{text} Its fields are as in [{first}](#{first.lower().replace(' ', '-')}).".lstrip()]
+            yield [name, kind, f"{text} Its fields are as in {link(first)}.".lstrip()]
+
+
+def field_table(section: str, rows: Iterable[list[str]], seen: dict[str, str]) -> Iterator[str]:
+    """The table of a section, and a sentence for the fields that an earlier section describes in the same way."""
+    own: list[list[str]] = []
+    repeated: dict[str, list[str]] = {}
+    for row in without_repeats(section, rows, seen):
+        first = seen.setdefault(repr(row), section) if re.fullmatch(r"`\w+`", row[0]) and row[1] != "object" else section
+        if first == section or row[1].endswith("of object"):
+            own.append(row)
+        else:
+            repeated.setdefault(first, []).append(row[0])
+    yield table(["Field", "Type", "Description"], own)
+    for first, names in repeated.items():
+        yield f"As in {link(first)}: {', '.join(names)}."
 
 
 def crds(surface: Surface) -> Iterator[str]:
     seen: dict[str, str] = {}
     yield "# CRD reference"
     yield "`headwater-operator crds` prints the full schemas, including length limits and patterns."
+    yield "The API server rejects an object that breaks one of its kind's validation rules, with the message shown."
     for crd in surface.crds:
         version = next(version for version in crd["versions"] if version["storage"])
         kind, schema = crd["names"]["kind"], version["schema"]["openAPIV3Schema"]
@@ -181,10 +214,8 @@ def crds(surface: Surface) -> Iterator[str]:
         for part in ("spec", "status"):
             fields = schema["properties"][part]
             yield from (f"### {kind} {part}", sentence(fields.get("description", "")))
-            rows = without_repeats(f"{kind} {part}", field_rows(fields, is_input=part == "spec"), seen)
-            yield table(["Field", "Type", "Description"], rows)
+            yield from field_table(f"{kind} {part}", field_rows(fields, is_input=part == "spec"), seen)
         yield f"### {kind} validation"
-        yield "The API server rejects an object that breaks one of these rules, with the message shown."
         rules = (rule for _, field in schemas.walk(schema) for rule in field.get("x-kubernetes-validations", []))
         yield "\n".join(f"- {rule['message']}" for rule in rules)
 
