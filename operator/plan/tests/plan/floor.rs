@@ -236,7 +236,7 @@ fn adopted_async(spec: &str) -> World {
 #[test]
 fn an_adopted_stream_with_the_async_persist_mode_keeps_no_wait() {
     let world = adopted_async("syncMode: noWait");
-    assert_eq!(outcome(&world, &desired_state("")), "- True/Ready False/NotStalled True/InSync");
+    assert_eq!(outcome(&world, &desired_state("")), "- True/Available False/NotStalled True/InSync");
     assert!(outcome(&world, &under("always", "")).contains("True/BelowMinSyncMode"));
     assert!(outcome(&world, &under("always", "syncMode: always")).starts_with("UpdateStream"));
 }
@@ -244,7 +244,7 @@ fn an_adopted_stream_with_the_async_persist_mode_keeps_no_wait() {
 #[test]
 fn an_async_stream_that_an_earlier_release_moved_to_always_stays_there_and_meets_the_floor() {
     let world = adopted_async("syncMode: always");
-    assert_eq!(outcome(&world, &under("always", "")), "- True/Ready False/NotStalled True/InSync");
+    assert_eq!(outcome(&world, &under("always", "")), "- True/Available False/NotStalled True/InSync");
     assert!(outcome(&world, &desired_state("syncMode: noWait")).starts_with("UpdateStream"));
 }
 
