@@ -129,7 +129,7 @@ impl<'a> Checks<'a> {
     /// Checks a plan that has nothing left to do.
     pub fn durability_in_sync(&mut self, server: &ServerStream) {
         let synced = self.group().is_some_and(|group| {
-            in_force(server, Durability::from_config(&server.config)) == in_force(server, group.desired)
+            in_force(server, Durability::target(&server.config, group.desired)) == in_force(server, group.desired)
                 && self.observed.voters().all(|voter| {
                     voter.reach.is_reachable()
                         && voter.recorded.is_some_and(|recorded| {

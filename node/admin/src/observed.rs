@@ -5,10 +5,9 @@
 
 use serde_json::Value;
 
-use crate::config::{META_SYNC_MODE, has_implied_sync_mode};
 use crate::time::Now;
 use crate::wire::{Durability, GroupReport, Loss, Owner, RecoveryReport, Snapshot, StreamReport, Watermarks};
-use crate::{ReplicaPhase, ReplicaRole, SyncMode};
+use crate::{ReplicaPhase, ReplicaRole};
 
 /// An answer older than this (ms) counts as missing. It is three polls at an interval of 5 s.
 pub const ANSWER_AGE_MAX_MS: i64 = 15_000;
@@ -310,7 +309,7 @@ pub fn failed(phase: ReplicaPhase) -> bool {
 /// The group's own facts come from its leader: the replica that claims to lead in the highest term,
 /// if its node answered recently. Two claims in one term are a fault, and then there is no leader. A leader that does not
 /// know the promise yet does not count either.
-pub fn assemble(account: &str, stream: &str, answers: &[NodeAnswer], mut entry: StreamView, now: Now) -> Observed {
+pub fn assemble(account: &str, stream: &str, answers: &[NodeAnswer], entry: StreamView, now: Now) -> Observed {
     let nodes: Vec<NodeView> = answers.iter().map(|answer| node_view(answer, now)).collect();
     let groups: Vec<(&NodeView, &RecoveryReport, &GroupReport)> = nodes
         .iter()
@@ -333,14 +332,6 @@ pub fn assemble(account: &str, stream: &str, answers: &[NodeAnswer], mut entry: 
             restarting: None,
         };
     };
-
-    // The planners of releases up to 0.2.0 moved such a stream to `always`, and an upgrade must not weaken it.
-    if let StreamView::Present(server) = &mut entry
-        && has_implied_sync_mode(&server.config)
-        && lead.desired.sync_mode == SyncMode::Always
-    {
-        server.config["metadata"][META_SYNC_MODE] = SyncMode::Always.as_str().into();
-    }
 
     let mut replicas: Vec<ReplicaView> = Vec::new();
     for voter in &lead.voters {

@@ -44,7 +44,7 @@ pub fn durability(observed: &Observed, server: &ServerStream, now: Now) -> Plan 
     let mut unavailable = safety::missing(observed);
     unavailable.extend(stale(observed, now));
     let acting = acting(server);
-    let target = Durability::from_config(&server.config);
+    let target = Durability::target(&server.config, group.desired);
     if !acting.same(target, group.desired) {
         // A proposal changes no replica, so it is made even while a voter is down. That voter reads it when it returns.
         if stale(observed, now).iter().any(|w| is_about(w, &group.leader)) {

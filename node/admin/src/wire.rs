@@ -253,6 +253,15 @@ impl Durability {
         }
     }
 
+    /// The setting that a stream with this configuration moves to from the one in its log. Releases up to 0.2.0 moved
+    /// some streams with the async persist mode to `always`. They stay there, so that an upgrade weakens nothing.
+    #[doc(hidden)]
+    pub fn target(config: &Value, logged: Self) -> Self {
+        let configured = Self::from_config(config);
+        let stays = logged.sync_mode == SyncMode::Always && config::has_implied_sync_mode(config);
+        if stays { Self { sync_mode: SyncMode::Always, ..configured } } else { configured }
+    }
+
     /// The effective setting on a stream with that storage and replica count.
     ///
     /// Settings that differ only where they have no effect have the same effective setting.

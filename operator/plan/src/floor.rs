@@ -4,7 +4,7 @@
 
 use serde_json::Value;
 
-use headwater_admin::config::is_in_memory;
+use headwater_admin::config::{has_implied_sync_mode, is_in_memory};
 pub use headwater_admin::floor::is_weaker;
 pub(crate) use headwater_admin::floor::{Floor, Shortfall, Strength};
 use headwater_crds::jetstream::sync_mode;
@@ -92,11 +92,12 @@ pub(crate) fn violation_with(desired: &Desired, stream: &StreamView, was_too_sma
     let floor = Floor { replicas: floor.replicas.filter(|_| knows_replicas), ..*floor };
     let shortfalls: Vec<Shortfall> = floor.shortfalls(asked(desired, stream)?).collect();
     let reason = reason(*shortfalls.first()?);
-    let texts: Vec<String> = shortfalls.into_iter().map(|shortfall| explain(desired, cluster, shortfall)).collect();
+    let is_implied = matches!(stream, StreamView::Present(server) if has_implied_sync_mode(&server.config));
+    let texts: Vec<String> = shortfalls.into_iter().map(|it| explain(desired, cluster, it, is_implied)).collect();
     Some(Violation { reason, why: texts.join("; ") })
 }
 
-fn explain(desired: &Desired, cluster: &str, shortfall: Shortfall) -> String {
+fn explain(desired: &Desired, cluster: &str, shortfall: Shortfall, is_implied: bool) -> String {
     let asks = |field: &str, has: String, is_written: bool| match is_written {
         true => format!("spec.{field} is {has}"),
         false => format!("spec.{field} is not set, so the existing stream keeps {has}"),
@@ -109,7 +110,11 @@ fn explain(desired: &Desired, cluster: &str, shortfall: Shortfall) -> String {
         Shortfall::SyncMode { has, floor } => {
             let is_written = desired.new_config().is_some_and(|config| sync_mode(config) == has);
             let allowed = if floor == SyncMode::Interval { "interval or always" } else { floor.as_str() };
-            (asks("syncMode", has.to_string(), is_written), format!("set spec.syncMode to {allowed}"))
+            let asks = match is_implied && !is_written {
+                true => "spec.syncMode is not set, and the stream's async persist mode counts as noWait".to_owned(),
+                false => asks("syncMode", has.to_string(), is_written),
+            };
+            (asks, format!("set spec.syncMode to {allowed}"))
         }
         Shortfall::Replicas { has, floor } => (
             asks("replicas", has.to_string(), desired.replicas() == has),

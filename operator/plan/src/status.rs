@@ -420,7 +420,7 @@ impl Report<'_> {
             Some(Step::UpdateStream { config, .. } | Step::Adopt { config, .. }) => config,
             _ => held.as_ref().unwrap_or(&server.config),
         };
-        let target = Durability::from_config(config).acting(acting.storage, acting.replicas);
+        let target = Durability::target(config, group.desired).acting(acting.storage, acting.replicas);
         if !acting.same(target, group.desired) {
             let current = group.desired.acting(acting.storage, acting.replicas);
             let text = format!("the change to {} has not started yet", wording::durability(target, Some(current)));

@@ -121,7 +121,7 @@ impl Turn {
 /// the one from before them must not promise more.
 pub fn anticipate(observed: &mut Observed) {
     let (Some(group), StreamView::Present(server)) = (&mut observed.group, &observed.stream) else { return };
-    let target = Durability::from_config(&server.config);
+    let target = Durability::target(&server.config, group.desired);
     let allow_async_flush = group.promise.allow_async_flush || target.allow_async_flush;
     let [current, target] = [group.promise, target].map(|each| Durability { allow_async_flush, ..each });
     group.promise = if current.tightens_to(target) { current } else { target };

@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use headwater_core::catalog::{ParsedConfig, StreamEntry};
 use headwater_core::consumer::ConsumerId;
-use headwater_core::durability::DurabilityCommand;
+use headwater_core::durability::{DurabilityCommand, SYNC_MODE_KEY, SyncMode};
 use headwater_core::ids::{Generation, RaftNodeId};
 use headwater_core::read_lease;
 use headwater_core::stream::{Applied, Command, ConfigChange};
+use headwater_protocol::api::stream_config::StreamConfig;
 
 use super::Driver;
 use crate::env::encode_numbers;
@@ -91,10 +92,20 @@ impl Driver {
         parsed: &ParsedConfig,
         generation: Generation,
     ) -> Result<(), CommandError> {
-        let (config, desired) = (&parsed.api, parsed.durability);
+        let (config, mut desired) = (&parsed.api, parsed.durability);
         let (applied, current, voters) = self.read(|machine| {
             (machine.state().generation(), machine.state().durability().desired(), machine.view().voters())
         });
+        // Releases up to 0.2.0 moved some streams with the async persist mode to `always`. An update that leaves the
+        // sync mode unnamed must not weaken them.
+        let is_unnamed = |config: &StreamConfig| !config.metadata.contains_key(SYNC_MODE_KEY);
+        if applied.get() > 0
+            && (current.sync, desired.sync) == (SyncMode::Always, SyncMode::NoWait)
+            && is_unnamed(config)
+            && self.read(|machine| serde_json::from_str(machine.state().config_json())).is_ok_and(|it| is_unnamed(&it))
+        {
+            desired.sync = SyncMode::Always;
+        }
         if desired != current {
             // A new stream starts in the desired mode. Later, each voter keeps its mode until it is granted the change.
             let voters = if applied.get() == 0 { Vec::new() } else { voters };

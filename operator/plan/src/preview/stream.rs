@@ -105,7 +105,10 @@ fn take(step: &Step, desired: &Desired, observed: &mut Observed, now: Now) {
     if let Request::Put(put) = request(step, desired, observed, 0) {
         let (generation, created) = (put.generation + 1, String::new());
         let mut server = ServerStream { config: put.config, owner: put.owner, generation, created };
-        let durability = Durability::from_config(&server.config);
+        let durability = match &observed.group {
+            Some(group) => Durability::target(&server.config, group.desired),
+            None => Durability::from_config(&server.config),
+        };
         if observed.stream == StreamView::Absent {
             if desired.is_created_in_memory() {
                 server.config["metadata"][in_memory::KEY] = json!(in_memory::ON);

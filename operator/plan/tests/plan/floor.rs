@@ -242,10 +242,13 @@ fn an_adopted_stream_with_the_async_persist_mode_keeps_no_wait() {
 }
 
 #[test]
-fn an_async_stream_that_an_earlier_release_moved_to_always_stays_there_and_meets_the_floor() {
+fn an_async_stream_that_an_earlier_release_moved_to_always_stays_there() {
     let world = adopted_async("syncMode: always");
-    assert_eq!(outcome(&world, &under("always", "")), "- True/Available False/NotStalled True/InSync");
-    assert!(outcome(&world, &desired_state("syncMode: noWait")).starts_with("UpdateStream"));
+    assert_eq!(outcome(&world, &desired_state("")), "- True/Available False/NotStalled True/InSync");
+    assert!(stall(&world, &under("always", "")).contains("async persist mode counts as noWait"));
+    for spec in ["syncMode: always", "syncMode: noWait"] {
+        assert!(outcome(&world, &desired_state(spec)).starts_with("UpdateStream"), "{spec}");
+    }
 }
 
 #[test]

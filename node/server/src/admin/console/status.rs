@@ -61,7 +61,7 @@ impl Group {
             takes_dead_letters: entry.config["metadata"][FROM_KEY].is_string(),
             is_moving: members.len() != acting.replicas || members.iter().any(|member| !member.votes),
             members,
-            // An implied sync mode may also be `always`: see `assemble`.
+            // An implied sync mode may also be `always`: see `Durability::target`.
             target: (!config::has_implied_sync_mode(&entry.config))
                 .then(|| (Durability::from_config(&entry.config), acting)),
             committed_before: 0,

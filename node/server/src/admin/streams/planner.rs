@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use headwater_admin::config::has_implied_sync_mode;
 use headwater_admin::request::rollout_request;
 use headwater_admin::{NodeAnswer, Now, Request, ServerStream, Step, StreamView, WaitingOn, assemble, render, rollout};
 use headwater_core::catalog::{NodeState, StreamEntry};
@@ -110,8 +111,8 @@ impl Planner {
             // The target of an unreadable configuration is unknown, so there is nothing to roll out.
             let Ok(config) = self.meta.config_in(&entry) else { continue };
             let is_settled = match self.streams.routes().replica(id) {
-                Some(replica) => in_sync_here(&replica, config.durability),
-                None => cache.settled.get(&id) == Some(&entry.generation),
+                Some(replica) if !has_implied_sync_mode(&entry.config) => in_sync_here(&replica, config.durability),
+                _ => cache.settled.get(&id) == Some(&entry.generation),
             };
             if !is_settled {
                 unsettled.push(entry);
@@ -153,10 +154,10 @@ impl Planner {
     /// Plans one stream and takes the step, if there is one. Returns whether its rollout is making progress.
     async fn pass(&self, cache: &mut Cache, entry: &StreamEntry, answers: &[NodeAnswer]) -> bool {
         let (account, name) = (&entry.key.account, &entry.key.name);
-        let view = StreamView::Present(ServerStream::from(stream_report(entry)));
+        let server = ServerStream::from(stream_report(entry));
+        let view = StreamView::Present(server.clone());
         let observed = assemble(account, name, answers, view, now());
-        let StreamView::Present(server) = &observed.stream else { return false };
-        let planned = rollout::checked(&observed, server, now());
+        let planned = rollout::checked(&observed, &server, now());
         let Some(step) = &planned.step else {
             if planned.is_done() {
                 cache.settled.insert(entry.id, entry.generation);

@@ -12,6 +12,7 @@ use headwater_cluster_tests::{Build, Cluster, DIRECT_VIEWS, Durable, Load, LoadO
 use super::versions::{NEWEST, change_build, roll_from_level_one};
 use crate::run_on;
 
+mod async_persist;
 mod commands;
 mod level_five;
 mod loss_reports;
