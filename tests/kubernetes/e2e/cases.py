@@ -3,8 +3,8 @@
 Shards run in parallel, each on its own Kubernetes cluster, and each begins with the first case.
 The first one installs everything. Each of the others does something to the cluster while publishers are at work, and
 passes when the cluster is at rest again, nothing confirmed is lost, and publishing never stood still for long.
-docs/reference/tests.md#fault-coverage lists the faults. HEADWATER_LONG=1 adds permutations; the soak recipe in the Makefile must
-name every case that has any.
+docs/reference/tests.md#fault-coverage sums up the faults. HEADWATER_LONG=1 adds permutations; the soak recipe in the
+Makefile must name every case that has any.
 """
 
 import contextlib
