@@ -12,7 +12,7 @@ use headwater_core::durability::{DurabilityCommand, SYNC_MODE_KEY, SyncMode};
 use headwater_core::ids::{Generation, RaftNodeId};
 use headwater_core::read_lease;
 use headwater_core::stream::{Applied, Command, ConfigChange};
-use headwater_protocol::api::stream_config::StreamConfig;
+use headwater_protocol::api::stream_config::{PersistMode, StreamConfig};
 
 use super::Driver;
 use crate::env::encode_numbers;
@@ -93,8 +93,9 @@ impl Driver {
         generation: Generation,
     ) -> Result<(), CommandError> {
         let (config, mut desired) = (&parsed.api, parsed.durability);
-        let (applied, current, voters) = self.read(|machine| {
-            (machine.state().generation(), machine.state().durability().desired(), machine.view().voters())
+        let (applied, current, logged, voters) = self.read(|machine| {
+            let modes = machine.state().durability();
+            (machine.state().generation(), modes.desired(), modes.generation(), machine.view().voters())
         });
         // Releases up to 0.2.0 moved some streams with the async persist mode to `always`. An update that leaves the
         // sync mode unnamed must not weaken them.
@@ -109,6 +110,11 @@ impl Driver {
         if desired != current {
             // A new stream starts in the desired mode. Later, each voter keeps its mode until it is granted the change.
             let voters = if applied.get() == 0 { Vec::new() } else { voters };
+            // The move to `always` took a generation that the catalog had not reached, and would make this change stale.
+            let generation = match config.persist_mode {
+                PersistMode::Async => generation.max(Generation::new(logged.get() + 1)),
+                PersistMode::Default => generation,
+            };
             self.command(Command::Durability(DurabilityCommand::Change { desired, generation, voters }), None).await?;
         }
         if applied < generation {

@@ -50,7 +50,8 @@ fn an_async_stream_that_a_release_moved_to_always_is_weakened_only_by_name() {
         for node in 0..3 {
             change_build(cluster, node, &Build::default()).await?;
         }
-        put(cluster, "UPDATE", kept, json!({"max_msgs": 10})).await?;
+        // No planner proposes this setting, because it has no effect on one replica.
+        put(cluster, "UPDATE", kept, json!({"metadata": {"headwater.allow_async_flush": "false"}})).await?;
         put(cluster, "UPDATE", weakened, json!({"metadata": {"headwater.sync_mode": "noWait"}})).await?;
         // The planner that switches the second stream has also seen the update of the first.
         let is_switched = async |cluster: &mut Cluster| {
