@@ -190,8 +190,9 @@ def field_table(section: str, rows: Iterable[list[str]], seen: dict[str, str]) -
     own: list[list[str]] = []
     repeated: dict[str, list[str]] = {}
     for row in without_repeats(section, rows, seen):
-        first = seen.setdefault(repr(row), section) if re.fullmatch(r"`\w+`", row[0]) and row[1] != "object" else section
-        if first == section or row[1].endswith("of object"):
+        stands_alone = re.fullmatch(r"`\w+`", row[0]) and row[1] != "object" and not row[1].endswith("of object")
+        first = seen.setdefault(repr(row), section) if stands_alone else section
+        if first == section:
             own.append(row)
         else:
             repeated.setdefault(first, []).append(row[0])
