@@ -12,7 +12,7 @@ use headwater_core::durability::{DurabilityCommand, SYNC_MODE_KEY, SyncMode};
 use headwater_core::ids::{Generation, RaftNodeId};
 use headwater_core::read_lease;
 use headwater_core::stream::{Applied, Command, ConfigChange};
-use headwater_protocol::api::stream_config::{PersistMode, StreamConfig};
+use headwater_protocol::api::stream_config::PersistMode;
 
 use super::Driver;
 use crate::env::encode_numbers;
@@ -97,20 +97,15 @@ impl Driver {
             let modes = machine.state().durability();
             (machine.state().generation(), modes.desired(), modes.generation(), machine.view().voters())
         });
-        // Releases up to 0.2.0 moved some streams with the async persist mode to `always`. An update that leaves the
-        // sync mode unnamed must not weaken them.
-        let is_unnamed = |config: &StreamConfig| !config.metadata.contains_key(SYNC_MODE_KEY);
-        if applied.get() > 0
-            && (current.sync, desired.sync) == (SyncMode::Always, SyncMode::NoWait)
-            && is_unnamed(config)
-            && self.read(|machine| serde_json::from_str(machine.state().config_json())).is_ok_and(|it| is_unnamed(&it))
-        {
+        // Releases up to 0.2.0 moved some streams with the async persist mode to `always`. Until the catalog's leader
+        // has recorded that, an update that leaves the sync mode unnamed must not weaken them.
+        if applied.get() > 0 && current.sync == SyncMode::Always && !config.metadata.contains_key(SYNC_MODE_KEY) {
             desired.sync = SyncMode::Always;
         }
         if desired != current {
             // A new stream starts in the desired mode. Later, each voter keeps its mode until it is granted the change.
             let voters = if applied.get() == 0 { Vec::new() } else { voters };
-            // The move to `always` took a generation that the catalog had not reached, and would make this change stale.
+            // The move to `always` took a generation that the catalog had not reached, so this change could be stale.
             let generation = match config.persist_mode {
                 PersistMode::Async => generation.max(Generation::new(logged.get() + 1)),
                 PersistMode::Default => generation,

@@ -33,6 +33,7 @@ use crate::admin::monitoring::system::SystemApi;
 use crate::admin::node::maintenance::MaintenanceMode;
 use crate::admin::node::recovery::Reporter;
 use crate::admin::node::repairs::Repairs;
+use crate::admin::streams::async_mode::AsyncModes;
 use crate::admin::streams::consumer_api::AdminConsumers;
 use crate::admin::streams::planner::Planner;
 use crate::admin::streams::steps::Steps;
@@ -301,13 +302,15 @@ pub(super) fn assemble(
     });
 
     let wal_release = WalRelease::new(&handles, &streams_net);
+    let planner = shared!(Planner { meta, nodes, streams, fences, reporter, admin_relay, steps });
     let mut member_tasks: Vec<BoxFuture<'static, ()>> = vec![
         Box::pin(
             shared!(CatalogFollower { config, transport, broker, meta, formats, streams, quarantine })
                 .run(Arc::clone(&member_keeper), shutdown.clone()),
         ),
         Box::pin(shared!(Registration { config, store, meta, quarantine, shutdown }).run()),
-        Box::pin(shared!(Planner { meta, nodes, streams, fences, reporter, admin_relay, steps }).run(shutdown.clone())),
+        Box::pin(shared!(AsyncModes { meta, planner }).run(shutdown.clone())),
+        Box::pin(planner.run(shutdown.clone())),
         Box::pin(Arc::clone(&balancer).run(shutdown.clone())),
         Box::pin(Ticker::new(&handles, wal_release, &member_keeper).run()),
         Box::pin({

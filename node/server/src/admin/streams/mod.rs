@@ -1,5 +1,6 @@
 //! Routes about streams and their consumers, and the rollout of durability changes.
 
+pub(crate) mod async_mode;
 pub(super) mod backup;
 pub(super) mod catalog;
 pub(crate) mod consumer_api;

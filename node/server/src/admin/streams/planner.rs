@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use headwater_admin::config::has_implied_sync_mode;
 use headwater_admin::request::rollout_request;
 use headwater_admin::{NodeAnswer, Now, Request, ServerStream, Step, StreamView, WaitingOn, assemble, render, rollout};
 use headwater_core::catalog::{NodeState, StreamEntry};
@@ -111,8 +110,8 @@ impl Planner {
             // The target of an unreadable configuration is unknown, so there is nothing to roll out.
             let Ok(config) = self.meta.config_in(&entry) else { continue };
             let is_settled = match self.streams.routes().replica(id) {
-                Some(replica) if !has_implied_sync_mode(&entry.config) => in_sync_here(&replica, config.durability),
-                _ => cache.settled.get(&id) == Some(&entry.generation),
+                Some(replica) => in_sync_here(&replica, config.durability),
+                None => cache.settled.get(&id) == Some(&entry.generation),
             };
             if !is_settled {
                 unsettled.push(entry);
@@ -135,7 +134,7 @@ impl Planner {
     }
 
     /// Collects every node's recovery report.
-    async fn collect_reports(&self) -> Vec<NodeAnswer> {
+    pub(super) async fn collect_reports(&self) -> Vec<NodeAnswer> {
         let nodes: Vec<(String, NodeId)> = self.meta.read(|c| {
             let current = c.nodes().filter(|n| n.state != NodeState::Removed);
             current.map(|n| (n.name.as_str().to_owned(), n.id())).collect()

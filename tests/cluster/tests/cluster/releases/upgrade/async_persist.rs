@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::{RECOVERED, change_build, released};
 use crate::run_on;
 
+const SYNC_MODE: &str = "headwater.sync_mode";
 const NAMES: [&str; 3] = ["A", "B", "C"];
 
 /// The sync mode of each stream's replica.
@@ -52,7 +53,7 @@ fn an_async_stream_that_a_release_moved_to_always_is_weakened_only_by_name() {
         }
         // No planner proposes this setting, because it has no effect on one replica.
         put(cluster, "UPDATE", kept, json!({"metadata": {"headwater.allow_async_flush": "false"}})).await?;
-        put(cluster, "UPDATE", weakened, json!({"metadata": {"headwater.sync_mode": "noWait"}})).await?;
+        put(cluster, "UPDATE", weakened, json!({"metadata": {SYNC_MODE: "noWait"}})).await?;
         // The planner that switches the second stream has also seen the update of the first.
         let is_switched = async |cluster: &mut Cluster| {
             let modes = modes(cluster).await?;
@@ -62,6 +63,16 @@ fn an_async_stream_that_a_release_moved_to_always_is_weakened_only_by_name() {
         };
         let mode = cluster.until(RECOVERED, "the named sync mode is in force", is_switched).await?;
         ensure!(mode == "always", "{kept} has {mode}");
-        Ok(())
+
+        put(cluster, "CREATE", "NEW", json!({})).await?;
+        let is_recorded = async |cluster: &mut Cluster| {
+            let metadata = cluster.stream_info(kept).await?.config.metadata;
+            ensure!(metadata.get(SYNC_MODE).is_some_and(|mode| mode == "always"), "{metadata:?}");
+            Ok(())
+        };
+        cluster.until(RECOVERED, "the configuration names the mode in force", is_recorded).await?;
+        ensure!(!cluster.stream_info("NEW").await?.config.metadata.contains_key(SYNC_MODE));
+        // An application creates its stream at each start.
+        put(cluster, "CREATE", kept, json!({})).await
     });
 }
