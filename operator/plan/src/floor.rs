@@ -11,9 +11,10 @@ use headwater_crds::jetstream::sync_mode;
 use headwater_crds::{StreamCluster, SyncMode, UpdatePolicy};
 
 use crate::wire::Durability;
-use crate::{Desired, Step, StreamView, policy};
+use crate::{Desired, Observed, ServerStream, Step, StreamView, policy};
 
-pub(crate) const BELOW_MIN_REPLICAS: &str = "BelowMinReplicas";
+pub(crate) const BELOW_MIN_SYNC_MODE: &str = "BelowMinSyncMode";
+const BELOW_MIN_REPLICAS: &str = "BelowMinReplicas";
 
 /// The floor of one StreamCluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,7 +44,7 @@ pub fn is_set(cluster: &StreamCluster) -> bool {
 /// The reason of a condition.
 pub(crate) fn reason(shortfall: Shortfall) -> &'static str {
     match shortfall {
-        Shortfall::SyncMode { .. } | Shortfall::InMemory { .. } => "BelowMinSyncMode",
+        Shortfall::SyncMode { .. } | Shortfall::InMemory { .. } => BELOW_MIN_SYNC_MODE,
         Shortfall::Replicas { .. } => BELOW_MIN_REPLICAS,
     }
 }
@@ -63,41 +64,59 @@ pub(crate) fn weakens(from: &Value, to: &Value) -> bool {
     !is_in_memory(from) && is_weaker(Durability::from_config(to), Durability::from_config(from))
 }
 
+/// The strength that `config` gives the observed stream.
+pub(crate) fn strength(config: &Value, observed: &Observed) -> Strength {
+    let configured = Strength::of(config);
+    let in_force = observed.group.as_ref().map(|group| Durability::target(config, group.desired));
+    Strength { durability: in_force.unwrap_or(configured.durability), ..configured }
+}
+
+/// Only a leader can tell the sync mode of a stream that has nothing but the async persist mode.
+pub(crate) fn knows_sync_mode(config: &Value, observed: &Observed) -> bool {
+    observed.group.is_some() || !has_implied_sync_mode(config)
+}
+
 /// What the object asks for. An adopted stream supplies what the spec leaves unset.
-pub(crate) fn asked(desired: &Desired, stream: &StreamView) -> Option<Strength> {
-    let (strength, in_memory) = match stream {
-        StreamView::Present(server) => {
-            let config = desired.config_for(server, policy::is_adopted(desired, server));
-            (Strength::of(&config), is_in_memory(&server.config))
-        }
+pub(crate) fn asked(desired: &Desired, observed: &Observed) -> Option<Strength> {
+    let (strength, in_memory) = match &observed.stream {
+        StreamView::Present(server) => (strength(&wanted(desired, server), observed), is_in_memory(&server.config)),
         StreamView::Absent => (Strength::of(desired.new_config()?), desired.is_created_in_memory()),
         StreamView::Unknown { .. } => (Strength::of(desired.new_config()?), false),
     };
     Some(Strength { in_memory, ..strength })
 }
 
-pub(crate) fn violation(desired: &Desired, stream: &StreamView) -> Option<Violation> {
-    violation_with(desired, stream, false)
+fn wanted(desired: &Desired, server: &ServerStream) -> Value {
+    desired.config_for(server, policy::is_adopted(desired, server))
 }
 
-/// An object that only observes asks for nothing. `was_too_small` says that the same spec had too few replicas when its
-/// stream was last seen.
-pub(crate) fn violation_with(desired: &Desired, stream: &StreamView, was_too_small: bool) -> Option<Violation> {
+pub(crate) fn violation(desired: &Desired, observed: &Observed) -> Option<Violation> {
+    violation_with(desired, observed, None)
+}
+
+/// An object that only observes asks for nothing. `stalled` is the reason that the same spec was last stalled for.
+pub(crate) fn violation_with(desired: &Desired, observed: &Observed, stalled: Option<&str>) -> Option<Violation> {
     let ClusterFloor { cluster, floor } = desired.floor()?;
     if desired.deleting || desired.update == UpdatePolicy::ObserveOnly {
         return None;
     }
-    // One replica is the default, in whose place an adopted stream may have more.
-    let knows_replicas = was_too_small || desired.replicas() > 1 || !matches!(stream, StreamView::Unknown { .. });
-    let floor = Floor { replicas: floor.replicas.filter(|_| knows_replicas), ..*floor };
-    let shortfalls: Vec<Shortfall> = floor.shortfalls(asked(desired, stream)?).collect();
+    let (knows_mode, knows_replicas) = match &observed.stream {
+        StreamView::Present(server) => (knows_sync_mode(&wanted(desired, server), observed), true),
+        StreamView::Absent => (true, true),
+        // One replica is the default, in whose place an adopted stream may have more.
+        StreamView::Unknown { .. } => (true, desired.replicas() > 1),
+    };
+    let floor = Floor {
+        sync_mode: floor.sync_mode.filter(|_| knows_mode || stalled == Some(BELOW_MIN_SYNC_MODE)),
+        replicas: floor.replicas.filter(|_| knows_replicas || stalled == Some(BELOW_MIN_REPLICAS)),
+    };
+    let shortfalls: Vec<Shortfall> = floor.shortfalls(asked(desired, observed)?).collect();
     let reason = reason(*shortfalls.first()?);
-    let is_implied = matches!(stream, StreamView::Present(server) if has_implied_sync_mode(&server.config));
-    let texts: Vec<String> = shortfalls.into_iter().map(|it| explain(desired, cluster, it, is_implied)).collect();
+    let texts: Vec<String> = shortfalls.into_iter().map(|shortfall| explain(desired, cluster, shortfall)).collect();
     Some(Violation { reason, why: texts.join("; ") })
 }
 
-fn explain(desired: &Desired, cluster: &str, shortfall: Shortfall, is_implied: bool) -> String {
+fn explain(desired: &Desired, cluster: &str, shortfall: Shortfall) -> String {
     let asks = |field: &str, has: String, is_written: bool| match is_written {
         true => format!("spec.{field} is {has}"),
         false => format!("spec.{field} is not set, so the existing stream keeps {has}"),
@@ -110,11 +129,7 @@ fn explain(desired: &Desired, cluster: &str, shortfall: Shortfall, is_implied: b
         Shortfall::SyncMode { has, floor } => {
             let is_written = desired.new_config().is_some_and(|config| sync_mode(config) == has);
             let allowed = if floor == SyncMode::Interval { "interval or always" } else { floor.as_str() };
-            let asks = match is_implied && !is_written {
-                true => "spec.syncMode is not set, and the stream's async persist mode counts as noWait".to_owned(),
-                false => asks("syncMode", has.to_string(), is_written),
-            };
-            (asks, format!("set spec.syncMode to {allowed}"))
+            (asks("syncMode", has.to_string(), is_written), format!("set spec.syncMode to {allowed}"))
         }
         Shortfall::Replicas { has, floor } => (
             asks("replicas", has.to_string(), desired.replicas() == has),
@@ -126,13 +141,19 @@ fn explain(desired: &Desired, cluster: &str, shortfall: Shortfall, is_implied: b
 }
 
 /// Why the floor forbids this step, if it does.
-pub(crate) fn forbids(desired: &Desired, stream: &StreamView, step: &Step) -> Option<String> {
-    let current = match (step, stream) {
+pub(crate) fn forbids(desired: &Desired, observed: &Observed, step: &Step) -> Option<String> {
+    let current = match (step, &observed.stream) {
         (Step::CreateStream { .. } | Step::Adopt { .. }, _) => None,
-        (Step::UpdateStream { .. }, StreamView::Present(server)) => Some(Strength::of(&server.config)),
+        (Step::UpdateStream { .. }, StreamView::Present(server)) => {
+            let mut current = strength(&server.config, observed);
+            if !knows_sync_mode(&server.config, observed) {
+                current.durability.sync_mode = SyncMode::Always;
+            }
+            Some(current)
+        }
         // The other steps complete a change that the nodes have accepted, or delete the stream.
         _ => return None,
     };
-    desired.floor()?.floor.forbids(current, asked(desired, stream)?).next()?;
-    Some(violation(desired, stream)?.why)
+    desired.floor()?.floor.forbids(current, asked(desired, observed)?).next()?;
+    Some(violation(desired, observed)?.why)
 }

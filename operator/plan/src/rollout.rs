@@ -40,7 +40,7 @@ pub fn plan(desired: &Desired, observed: &Observed, now: Now) -> Plan {
     let why = planned
         .step
         .as_ref()
-        .and_then(|step| floor::forbids(desired, &observed.stream, step).or_else(|| unconfirmed(desired, step)));
+        .and_then(|step| floor::forbids(desired, observed, step).or_else(|| unconfirmed(desired, step)));
     why.map_or(planned, |why| withheld(desired, observed, why, now))
 }
 

@@ -58,7 +58,7 @@ pub fn forecast(desired: &Desired, mut observed: Observed, now: Now) -> Forecast
         recover(&mut observed, before, now);
     }
     forecast.stalled = forecast.stalled.or_else(|| desired.withheld().map(str::to_owned));
-    forecast.stalled = forecast.stalled.or_else(|| Some(floor::violation(desired, &observed.stream)?.why));
+    forecast.stalled = forecast.stalled.or_else(|| Some(floor::violation(desired, &observed)?.why));
     forecast.after = guarantee(&observed, weakest(&observed));
     forecast
 }

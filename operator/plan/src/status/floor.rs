@@ -59,7 +59,10 @@ impl Report<'_> {
     /// The warning for a stream that is below the floor although its object asks for nothing of the kind.
     pub(super) fn floor_warning(&self) -> Option<Condition> {
         let ClusterFloor { cluster, floor } = self.desired.floor()?;
-        let shortfall = floor.shortfalls(Strength::of(&self.server?.config)).next()?;
+        let config = &self.server?.config;
+        let was_below = self.old().iter().any(|old| old.reason == floor::BELOW_MIN_SYNC_MODE);
+        let sync_mode = floor.sync_mode.filter(|_| was_below || floor::knows_sync_mode(config, self.observed));
+        let shortfall = Floor { sync_mode, ..*floor }.shortfalls(floor::strength(config, self.observed)).next()?;
         if self.floor_violation().is_some() {
             return None;
         }
@@ -77,9 +80,7 @@ impl Report<'_> {
     /// While no node answers, an object stays below the floor that it was found to be below.
     pub(super) fn floor_violation(&self) -> Option<Violation> {
         let stalled = holding(self.old(), ConditionType::Stalled);
-        let was_too_small = stalled.is_some_and(|stalled| {
-            stalled.reason == floor::BELOW_MIN_REPLICAS && stalled.observed_generation == Some(self.desired.generation)
-        });
-        floor::violation_with(self.desired, &self.observed.stream, was_too_small)
+        let stalled = stalled.filter(|stalled| stalled.observed_generation == Some(self.desired.generation));
+        floor::violation_with(self.desired, self.observed, stalled.map(|stalled| stalled.reason.as_str()))
     }
 }

@@ -5,7 +5,7 @@ use headwater_crds::{Condition, ConditionType, Reason};
 use jiff::Timestamp;
 
 use super::{NO, Report, YES};
-use crate::floor::{self, Strength, Violation};
+use crate::floor::{self, Violation};
 use crate::step::WaitingOn;
 use crate::{Now, refusal, removal, wording};
 
@@ -38,8 +38,9 @@ impl Report<'_> {
             return;
         }
         let is_withheld = self.plan.stalled().is_some();
-        let asked = floor::asked(self.desired, &self.observed.stream).map(|asked| asked.durability);
-        let differs = self.server.is_some_and(|server| asked != Some(Strength::of(&server.config).durability));
+        let asked = floor::asked(self.desired, self.observed).map(|asked| asked.durability);
+        let differs =
+            self.server.is_some_and(|server| asked != Some(floor::strength(&server.config, self.observed).durability));
         for condition in conditions {
             let is = |kind: ConditionType| condition.r#type == kind.as_str();
             let is_unapplied =

@@ -244,10 +244,40 @@ fn an_adopted_stream_with_the_async_persist_mode_keeps_no_wait() {
 #[test]
 fn an_async_stream_that_an_earlier_release_moved_to_always_stays_there() {
     let world = adopted_async("syncMode: always");
-    assert_eq!(outcome(&world, &desired_state("")), "- True/Available False/NotStalled True/InSync");
-    assert!(stall(&world, &under("always", "")).contains("async persist mode counts as noWait"));
+    assert_eq!(outcome(&world, &under("always", "")), "- True/Available False/NotStalled True/InSync");
     for spec in ["syncMode: always", "syncMode: noWait"] {
         assert!(outcome(&world, &desired_state(spec)).starts_with("UpdateStream"), "{spec}");
+    }
+}
+
+#[test]
+fn an_async_stream_without_a_leader_is_not_weakened_below_the_floor() {
+    let mut world = adopted_async("syncMode: always");
+    world.leader = None;
+    assert!(outcome(&world, &under("always", "syncMode: noWait")).starts_with("- "));
+    assert!(outcome(&world, &under("always", "maxMsgs: 10")).starts_with("UpdateStream"));
+}
+
+#[test]
+fn an_async_stream_is_below_the_floor_by_its_logged_mode_also_while_it_has_no_leader() {
+    for (logged, is_below) in [("syncMode: always", false), ("syncMode: noWait", true)] {
+        for (spec, kind) in [("", "Stalled"), ("updatePolicy: ObserveOnly", "BelowFloor")] {
+            let (mut world, desired, mut previous) = (adopted_async(logged), under("always", spec), None);
+            for leader in [world.leader.clone(), None] {
+                world.leader = leader;
+                let (observed, now) = (world.observe(), world.now());
+                let status =
+                    status::report(&desired, &observed, &plan(&desired, &observed, now), previous.as_ref(), now);
+                let flagged = status.conditions.iter().filter(|it| it.reason == "BelowMinSyncMode");
+                let flagged: Vec<&str> = flagged.map(|it| it.r#type.as_str()).collect();
+                assert_eq!(
+                    (flagged.contains(&kind), flagged.is_empty()),
+                    (is_below, !is_below),
+                    "{logged}: {flagged:?}"
+                );
+                previous = Some(status);
+            }
+        }
     }
 }
 
