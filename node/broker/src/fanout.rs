@@ -292,8 +292,9 @@ impl<'a> Fanout<'a> {
             self.spend(REMOVAL_UNITS);
             self.outcome.ended.push(Arc::clone(subscription));
         }
-        let Some(waiting) = conn.deliver(subscription, msg) else { return false };
+        // A delivery that overflows its receiver has copied or compared the payload too.
         self.spend(msg.size() / UNIT_BYTES);
+        let Some(waiting) = conn.deliver(subscription, msg) else { return false };
         if waiting > LAGGING_BYTES_MIN && !conn.is_listed_as_lagging.load(Relaxed) {
             conn.is_listed_as_lagging.store(true, Relaxed);
             conn.router().inner.lagging.lock().insert(conn.id);

@@ -147,7 +147,7 @@ impl Conn {
             self.grant_response(reply);
         }
         let headers = self.has(HEADERS);
-        let may_share = msg.payload.len() >= SHARED_BYTES_MIN;
+        let may_share = msg.payload.len() >= SHARED_BYTES_MIN && !state.is_finished();
         let pushed = may_share.then(|| self.push_shared(state, address, msg)).flatten().unwrap_or_else(|| {
             self.out.push_locked(state, LINE_BYTES + to.key.sid.len() + msg.size(), |bytes| {
                 encode::deliver(bytes, address, msg.headers, msg.payload, headers);

@@ -128,3 +128,21 @@ async fn a_backlog_stops_waiting_for_compression_once_it_would_pause_the_links()
     tokio::time::sleep(Duration::from_millis(20)).await;
     assert!(!server.broker.is_behind());
 }
+
+#[tokio::test]
+async fn a_large_message_that_closes_its_subscribers_is_fanned_out_in_turns() {
+    let (server, _) = limited(256);
+    let (broker, payload) = (&server.broker, vec![7; 8 * MIB]);
+    let conns: Vec<_> = (0..100).map(|_| stalled(broker, "fan")).collect();
+    let closed = || conns.iter().filter(|conn| conn.stopped().is_cancelled()).count();
+    for _ in 0..20 {
+        // Until the backlog takes the message, each delivery compares all of it with the shared payload.
+        let before = closed();
+        broker.global.deliver(b"fan", &message("fan", &payload));
+        assert!(closed() - before <= 1, "{} closed in one turn", closed() - before);
+        while broker.is_behind() {
+            tokio::task::yield_now().await;
+        }
+    }
+    assert_eq!(closed(), conns.len());
+}
