@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use headwater_core::ids::Account;
 use headwater_transport::{Kind, NodeId, Tally};
 use smallvec::SmallVec;
 
-use crate::message::{Envelope, Source};
+use crate::message::{Envelope, Inbound, Source};
 use crate::outbox::LAGGING_BYTES_MIN;
+use crate::payloads::{Payload, SHARED_BYTES_MIN};
 use crate::peer_wire;
 use crate::state::conn::ConnHandle;
 use crate::state::interest::peers::Peers;
@@ -133,8 +133,8 @@ fn node_of_member(mut nodes: impl Iterator<Item = (NodeId, usize)>, position: us
 
 /// One slice of a fan-out, under the interest lock.
 pub(crate) struct Fanout<'a> {
+    routes: &'a Routes,
     node: &'a Node,
-    account: &'a Account,
     peers: &'a Peers,
     envelope: Envelope<'a>,
     /// Subscriptions from this serial on began after the message was published.
@@ -143,6 +143,8 @@ pub(crate) struct Fanout<'a> {
     budget: &'a mut usize,
     outcome: &'a mut Outcome,
     shares: SmallVec<[PeerShare<'a>; 2]>,
+    /// Once a large payload is shared, further deliveries neither compare nor copy it.
+    shared: Option<Arc<Payload>>,
 }
 
 impl<'a> Fanout<'a> {
@@ -155,14 +157,15 @@ impl<'a> Fanout<'a> {
         outcome: &'a mut Outcome,
     ) -> Self {
         Self {
+            routes,
             node: &routes.node,
-            account: &routes.account,
             peers,
             envelope,
             serial_end,
             budget,
             outcome,
             shares: SmallVec::new(),
+            shared: None,
         }
     }
 
@@ -292,9 +295,11 @@ impl<'a> Fanout<'a> {
             self.spend(REMOVAL_UNITS);
             self.outcome.ended.push(Arc::clone(subscription));
         }
-        // A delivery that overflows its receiver has copied or compared the payload too.
+        // A delivery that overflows its receiver may have copied the payload too.
         self.spend(msg.size() / UNIT_BYTES);
-        let Some(waiting) = conn.deliver(subscription, msg) else { return false };
+        let is_large = msg.payload.len() >= SHARED_BYTES_MIN;
+        let waiting = if is_large { self.deliver_large(subscription) } else { conn.deliver(subscription, msg) };
+        let Some(waiting) = waiting else { return false };
         if waiting > LAGGING_BYTES_MIN && !conn.is_listed_as_lagging.load(Relaxed) {
             conn.is_listed_as_lagging.store(true, Relaxed);
             conn.router().inner.lagging.lock().insert(conn.id);
@@ -305,6 +310,14 @@ impl<'a> Fanout<'a> {
         }
         self.reached(waiting, conn.out.is_crowded(waiting), || Lagging::Client(ConnHandle(Arc::clone(conn))));
         true
+    }
+
+    #[cold]
+    fn deliver_large(&mut self, subscription: &Subscription) -> Option<usize> {
+        let (Routes { payloads, node, output, .. }, msg) = (self.routes, self.envelope.msg);
+        self.shared = self.shared.take().or_else(|| payloads.share(msg.payload, &node.memory, output));
+        let payload = self.shared.as_ref().map_or(msg.payload, |shared| shared.bytes());
+        subscription.conn.deliver(subscription, &Inbound { payload, ..*msg })
     }
 
     fn share(&mut self, node: NodeId) -> &mut PeerShare<'a> {
@@ -319,7 +332,7 @@ impl<'a> Fanout<'a> {
         let Some(transport) = self.node.transport.get().filter(|_| !self.shares.is_empty()) else { return };
         let Envelope { to, msg, .. } = self.envelope;
         if !peer_wire::is_routable(to, msg) {
-            tracing::debug!(account = %self.account, "a subject is too long to be sent to subscribers on other nodes");
+            tracing::debug!(account = %self.routes.account, "a subject is too long to be sent to subscribers on other nodes");
             self.outcome.is_unroutable = true;
             return self.shares.clear();
         }
@@ -336,7 +349,7 @@ impl<'a> Fanout<'a> {
             for (plain, queues) in std::iter::once(first).chain(lists.map(|queues| (false, queues))) {
                 self.spend(QUEUE_UNITS + msg.size() / UNIT_BYTES);
                 let parts = [peer_wire::routed_head(to, plain, self.reroutes(), queues, msg), body.clone()];
-                if transport.send_in(self.account, node, Kind::Routed, &parts).is_ok() {
+                if transport.send_in(&self.routes.account, node, Kind::Routed, &parts).is_ok() {
                     self.peers.routed_out.update(|sent| sent + Tally::of(body.len()));
                     let waiting = transport.queued_bytes(node);
                     self.reached(waiting, transport.is_crowded(waiting), || Lagging::Peer(node));

@@ -19,6 +19,12 @@ const RECENT_MAX: usize = 8;
 /// Payloads that begin alike often differ in this many last bytes.
 const END_BYTES: usize = 64;
 
+#[cfg(test)]
+thread_local! {
+    /// How often a payload was looked up by its content, which compares or copies all of it.
+    pub(crate) static SEARCHES: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
 #[derive(Debug)]
 pub(crate) struct Payload {
     bytes: Box<[u8]>,
@@ -35,8 +41,7 @@ impl Payload {
     }
 
     fn equals(&self, other: &[u8]) -> bool {
-        std::ptr::eq(self.bytes(), other)
-            || (self.bytes.last_chunk::<END_BYTES>() == other.last_chunk() && *self.bytes == *other)
+        self.bytes.last_chunk::<END_BYTES>() == other.last_chunk() && *self.bytes == *other
     }
 }
 
@@ -68,7 +73,12 @@ impl Payloads {
     fn find(&self, bytes: &[u8]) -> Option<Arc<Payload>> {
         let as_long = |(len, payload): &(usize, Weak<Payload>)| payload.upgrade().filter(|_| *len == bytes.len());
         let recent = self.0.lock().clone();
-        recent.iter().filter_map(as_long).find(|payload| payload.equals(bytes))
+        let mut candidates = recent.iter().filter_map(as_long);
+        candidates.clone().find(|payload| std::ptr::eq(payload.bytes(), bytes)).or_else(|| {
+            #[cfg(test)]
+            SEARCHES.set(SEARCHES.get() + 1);
+            candidates.find(|payload| payload.equals(bytes))
+        })
     }
 
     fn add(&self, bytes: &[u8], memory: &Arc<Memory>, account: &Arc<AccountOutput>) -> Arc<Payload> {

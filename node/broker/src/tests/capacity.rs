@@ -4,6 +4,7 @@ use headwater_core::memory::{Capacity, Pool};
 
 use super::memory::limited;
 use super::*;
+use crate::payloads::SEARCHES;
 use crate::state::eviction::STALL_TIMEOUT;
 
 const MIB: usize = 1 << 20;
@@ -136,7 +137,6 @@ async fn a_large_message_that_closes_its_subscribers_is_fanned_out_in_turns() {
     let conns: Vec<_> = (0..100).map(|_| stalled(broker, "fan")).collect();
     let closed = || conns.iter().filter(|conn| conn.stopped().is_cancelled()).count();
     for _ in 0..20 {
-        // Until the backlog takes the message, each delivery compares all of it with the shared payload.
         let before = closed();
         broker.global.deliver(b"fan", &message("fan", &payload));
         assert!(closed() - before <= 1, "{} closed in one turn", closed() - before);
@@ -145,4 +145,26 @@ async fn a_large_message_that_closes_its_subscribers_is_fanned_out_in_turns() {
         }
     }
     assert_eq!(closed(), conns.len());
+}
+
+#[tokio::test]
+async fn a_large_message_that_closes_a_whole_queue_group_is_looked_up_once() {
+    let (server, _) = limited(256);
+    let (broker, payload) = (&server.broker, vec![7; 8 * MIB]);
+    let conns: Vec<_> = (0..100).map(|_| stalled(broker, "fill")).collect();
+    assert!(conns.iter().all(|conn| subscribe(conn, "jobs", Some("workers"), 2)));
+    // This client is one message ahead, so it is closed when the others are at their limit.
+    let gauge = stalled(broker, "fill");
+    assert!(subscribe(&gauge, "ahead", None, 2));
+    broker.global.deliver(b"ahead", &message("ahead", &payload));
+    while !gauge.stopped().is_cancelled() {
+        broker.global.deliver(b"fill", &message("fill", &payload));
+        while broker.is_behind() {
+            tokio::task::yield_now().await;
+        }
+    }
+    let closed = || conns.iter().filter(|conn| conn.stopped().is_cancelled()).count();
+    let before = (closed(), SEARCHES.get());
+    broker.global.deliver(b"jobs", &message("jobs", &payload));
+    assert_eq!((before.0, closed(), SEARCHES.get() - before.1), (0, conns.len(), 1));
 }
