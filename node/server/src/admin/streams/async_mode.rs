@@ -19,7 +19,7 @@ use crate::runtime::Shutdown;
 
 /// The pause while a stream's mode is unknown, or could not be named.
 const RETRY: Duration = Duration::from_secs(5);
-/// The pause otherwise. An operator of such a release can still move a stream.
+/// The pause otherwise. An operator of such a release can still move the streams that it owns.
 const RECHECK: Duration = Duration::from_secs(60);
 
 pub(crate) struct AsyncModes {
@@ -37,7 +37,7 @@ impl AsyncModes {
                 if !self.meta.leads() {
                     checked = None;
                 } else if checked.is_none_or(|at| at.elapsed() >= RECHECK) {
-                    checked = self.check().await.then(Instant::now);
+                    checked = self.check(checked.is_some()).await.then(Instant::now);
                 }
             }
         };
@@ -45,9 +45,10 @@ impl AsyncModes {
     }
 
     /// Returns whether nothing is left to do.
-    async fn check(&self) -> bool {
+    async fn check(&self, only_owned: bool) -> bool {
         let implied: Vec<_> = self.meta.read(|catalog| {
-            catalog.streams().filter(|it| has_implied_sync_mode(&it.config)).map(|it| (it.id, it.group)).collect()
+            let streams = catalog.streams().filter(|it| !only_owned || it.owner.is_some());
+            streams.filter(|it| has_implied_sync_mode(&it.config)).map(|it| (it.id, it.group)).collect()
         });
         if implied.is_empty() {
             return true;

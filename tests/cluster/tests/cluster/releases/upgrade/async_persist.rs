@@ -9,15 +9,16 @@ use crate::run_on;
 
 const SYNC_MODE: &str = "headwater.sync_mode";
 const NAMES: [&str; 3] = ["A", "B", "C"];
+const NEW_NAMES: [&str; 3] = ["X", "Y", "Z"];
 
 /// The sync mode of each stream's replica.
-async fn modes(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
+async fn modes(cluster: &Cluster, names: [&str; 3]) -> anyhow::Result<Vec<String>> {
     let reports = [cluster.recovery(0).await?, cluster.recovery(1).await?, cluster.recovery(2).await?];
     let mode = |name: &&str| {
         let effective = reports.iter().find_map(|report| Some(report.stream(name)?.effective.sync_mode.clone()));
         effective.with_context(|| format!("{name} has no replica"))
     };
-    NAMES.iter().map(mode).collect()
+    names.iter().map(mode).collect()
 }
 
 /// Repeats a create or an update until it succeeds.
@@ -41,7 +42,7 @@ fn an_async_stream_that_a_release_moved_to_always_is_weakened_only_by_name() {
             put(cluster, "CREATE", name, json!({})).await?;
         }
         let are_moved = async |cluster: &mut Cluster| {
-            let modes = modes(cluster).await?;
+            let modes = modes(cluster, NAMES).await?;
             let moved = NAMES.iter().zip(&modes).filter(|(_, mode)| *mode == "always").map(|(name, _)| *name);
             let moved: Vec<&str> = moved.collect();
             ensure!(moved.len() >= 2, "{modes:?}");
@@ -51,27 +52,29 @@ fn an_async_stream_that_a_release_moved_to_always_is_weakened_only_by_name() {
         for node in 0..3 {
             change_build(cluster, node, &Build::default()).await?;
         }
+        for name in NEW_NAMES {
+            put(cluster, "CREATE", name, json!({})).await?;
+        }
         // No planner proposes this setting, because it has no effect on one replica.
         put(cluster, "UPDATE", kept, json!({"metadata": {"headwater.allow_async_flush": "false"}})).await?;
         put(cluster, "UPDATE", weakened, json!({"metadata": {SYNC_MODE: "noWait"}})).await?;
-        // The planner that switches the second stream has also seen the update of the first.
+        // The planner that switches the second stream has also seen the new ones, and the update of the first.
         let is_switched = async |cluster: &mut Cluster| {
-            let modes = modes(cluster).await?;
+            let modes = modes(cluster, NAMES).await?;
             let of = |name| modes[NAMES.iter().position(|it| *it == name).unwrap()].clone();
             ensure!(of(weakened) == "noWait", "{modes:?}");
             Ok(of(kept))
         };
         let mode = cluster.until(RECOVERED, "the named sync mode is in force", is_switched).await?;
         ensure!(mode == "always", "{kept} has {mode}");
+        ensure!(modes(cluster, NEW_NAMES).await? == ["noWait"; 3]);
 
-        put(cluster, "CREATE", "NEW", json!({})).await?;
         let is_recorded = async |cluster: &mut Cluster| {
             let metadata = cluster.stream_info(kept).await?.config.metadata;
             ensure!(metadata.get(SYNC_MODE).is_some_and(|mode| mode == "always"), "{metadata:?}");
             Ok(())
         };
         cluster.until(RECOVERED, "the configuration names the mode in force", is_recorded).await?;
-        ensure!(!cluster.stream_info("NEW").await?.config.metadata.contains_key(SYNC_MODE));
         // An application creates its stream at each start.
         put(cluster, "CREATE", kept, json!({})).await
     });
