@@ -12,7 +12,7 @@ BUILD_SHIPPED = $(CARGO) build --profile lto --locked -q -p headwater
 export CARGO_TERM_COLOR ?= auto
 sim mutants: export RUSTC_WRAPPER ?= $(CURDIR)/tests/tools/rustc-wrapper
 
-.PHONY: help help-all demo dist check-macos test gate check upgrade e2e sim mutants soak sweep powerloss burst floods flood-seeds fuzz bench bench-quick bench-history bench-apps bench-access bench-websocket bench-workers bench-bulk bench-backup bench-mirrors bench-cli bench-settings bench-shards bench-features bench-stalls bench-slow-device bench-failover bench-saturate bench-catch-up scale micro restart fix generate tools
+.PHONY: help help-all demo dist check-macos test gate check upgrade e2e sim mutants soak sweep powerloss burst floods flood-seeds fuzz bench bench-build bench-docs bench-quick bench-history bench-apps bench-access bench-websocket bench-workers bench-bulk bench-backup bench-mirrors bench-cli bench-settings bench-shards bench-features bench-stalls bench-slow-device bench-failover bench-saturate bench-catch-up scale micro restart fix generate tools
 
 help: ## list the main targets
 	@echo "  make demo       run three local nodes through two crashes and a durability change"
@@ -143,97 +143,74 @@ TARGET ?=
 fuzz: ## the decoders of disk and network bytes under libFuzzer, SECONDS=600 each, or one: TARGET=name
 	@SECONDS_EACH=$(SECONDS) fuzz/run $(TARGET)
 
+# Each benchmark target is an alias of one part of the driver.
+BENCH = HEADWATER_BIN=$(SHIPPED) tests/bench/run
+bench-build:
+	@tests/tools/install nats
+	@$(BUILD_SHIPPED)
+
+bench-docs: bench-build ## measure the set of docs/benchmarks.md and rewrite its tables, in at most 24 minutes; OUT=directory keeps or completes the results; needs root, iptables and Go
+	@$(BENCH) --write $(if $(OUT),--out $(OUT))
+
 bench: bench-apps ## `make bench-apps`, and the 128 B rows of `make bench-cli`
-	@PATH="$(TOOLS_PATH):$$PATH" python3 tests/bench/bench.py --rows "async, 8 clients, 128 B" --csv $(TARGET_DIR)/bench --headwater $(SHIPPED)
+	@$(BENCH) cli --rows "async, 8 clients, 128 B" --csv $(TARGET_DIR)/bench
 
-bench-cli: ## `nats bench` against Headwater and nats-server, about 10 minutes after the build; a chart in target/bench
-	@tests/tools/install nats
-	@$(BUILD_SHIPPED)
-	@PATH="$(TOOLS_PATH):$$PATH" python3 tests/bench/bench.py --csv $${CARGO_TARGET_DIR:-target}/bench --headwater $(SHIPPED)
+bench-cli: bench-build ## `nats bench` against Headwater and nats-server, about 10 minutes after the build; a chart in target/bench
+	@$(BENCH) cli --csv $(TARGET_DIR)/bench
 
-bench-apps: ## workloads like those of applications beside nats-server, about 80 minutes; needs Go and openssl
-	@tests/tools/install nats
-	@$(BUILD_SHIPPED)
-	@HEADWATER_BIN=$(SHIPPED) tests/bench/apps.py
+bench-apps: bench-build ## workloads like those of applications beside nats-server, about 80 minutes; needs Go and openssl
+	@$(BENCH) apps
 
-bench-settings: ## what allowAsyncFlush and syncMode gain, on this disk, a throttled and a stalling one, and with 1 ms between nodes; about 30 minutes; needs Go and root
-	@$(BUILD_SHIPPED)
-	@HEADWATER_BIN=$(SHIPPED) tests/bench/settings.py
+bench-settings: bench-build ## what allowAsyncFlush and syncMode gain, on this disk, a throttled and a stalling one, and with 1 ms between nodes; about 30 minutes; needs Go and root
+	@$(BENCH) settings
 
-bench-bulk: ## device bytes for each payload byte, and throughput on a volume with limited bandwidth, beside nats-server or BEFORE=an earlier binary; about 15 minutes; needs Go and root
-	@tests/tools/install nats
-	@$(BUILD_SHIPPED)
-	@HEADWATER_BIN=$(SHIPPED) tests/bench/bulk.py $(if $(BEFORE),--before $(BEFORE))
+bench-bulk: bench-build ## device bytes for each payload byte, and throughput on a volume with limited bandwidth, beside nats-server or BEFORE=an earlier binary; about 15 minutes; needs Go and root
+	@$(BENCH) bulk $(if $(BEFORE),--baseline $(BEFORE))
 
-bench-access: ## what permissions and TLS between nodes cost, about 5 minutes; needs Go and openssl
-	@$(BUILD_SHIPPED)
-	@HEADWATER_BIN=$(SHIPPED) tests/bench/access.py
+bench-access: bench-build ## what permissions and TLS between nodes cost, about 5 minutes; needs Go and openssl
+	@$(BENCH) access
 
-bench-websocket: ## publish and subscribe over WebSocket beside nats-server, about 3 minutes; needs Go and openssl
-	@$(BUILD_SHIPPED)
-	@tests/tools/install nats
-	@HEADWATER_BIN=$(SHIPPED) tests/bench/websocket.py
+bench-websocket: bench-build ## publish and subscribe over WebSocket beside nats-server, about 3 minutes; needs Go and openssl
+	@$(BENCH) websocket
 
-bench-workers: ## order per key, linearizable gets and dead letters beside nats-server, and plain streams beside BASELINE=an earlier binary; about 3 minutes; needs Go
-	@tests/tools/install nats
-	@$(BUILD_SHIPPED)
-	@HEADWATER_BIN=$(SHIPPED) tests/bench/workers.py $(if $(BASELINE),--baseline $(BASELINE))
+bench-workers: bench-build ## order per key, linearizable gets and dead letters beside nats-server, and plain streams beside BASELINE=an earlier binary; about 3 minutes; needs Go
+	@$(BENCH) workers $(if $(BASELINE),--baseline $(BASELINE))
 
-bench-backup: ## backup and restore of 5 GB beside a plain copy; needs 17 GB of disk
-	@$(BUILD_SHIPPED)
-	@HEADWATER_BIN=$(SHIPPED) tests/bench/backup.py
+bench-backup: bench-build ## backup and restore of 5 GB beside a plain copy; needs 17 GB of disk
+	@$(BENCH) backup
 
-bench-mirrors: ## how fast mirrors and sources catch up, beside nats-server, about 6 minutes
-	@$(BUILD_SHIPPED)
-	@tests/tools/install nats
-	@HEADWATER_BIN=$(SHIPPED) tests/bench/mirrors.py
-	@HEADWATER_BIN=$(SHIPPED) tests/bench/remotes.py
+bench-mirrors: bench-build ## how fast mirrors and sources catch up, beside nats-server, about 6 minutes
+	@$(BENCH) mirrors
+	@$(BENCH) remotes
 
-bench-shards: ## one node with 1, 2, 4 and 8 threads, and each thread's share in a cluster, about 5 minutes; needs Go
-	@$(BUILD_SHIPPED)
-	@HEADWATER_BIN=$(SHIPPED) tests/bench/shards.py
-	@HEADWATER_BIN=$(SHIPPED) tests/bench/shards.py --nodes 3 --workload cheap-large --threads 4 8
+bench-shards: bench-build ## one node with 1, 2, 4 and 8 threads, and each thread's share in a cluster, about 5 minutes; needs Go
+	@$(BENCH) shards
+	@$(BENCH) shards --replicas 3 --workload cheap-large --threads 4 8
 
-bench-features: ## filters, consumers, key-value and objects beside nats-server, about 5 minutes; needs Go
-	@tests/tools/install nats
-	@$(BUILD_SHIPPED)
-	@HEADWATER_BIN=$(SHIPPED) tests/bench/features.py
+bench-features: bench-build ## filters, consumers, key-value and objects beside nats-server, about 5 minutes; needs Go
+	@$(BENCH) features
 
 SCALE ?= 1
-bench-stalls: ## how long one stream waits while another is purged, listed or flooded, beside nats-server; SCALE=10 for ten times the data; needs Go
-	@tests/tools/install nats
-	@$(BUILD_SHIPPED)
-	@HEADWATER_BIN=$(SHIPPED) tests/bench/stalls.py --scale $(SCALE)
+bench-stalls: bench-build ## how long one stream waits while another is purged, listed or flooded, beside nats-server; SCALE=10 for ten times the data; needs Go
+	@$(BENCH) stalls --scale $(SCALE)
 
-bench-history: ## restart time, memory and filtered reads of one stream of 5 and 50 GB, beside nats-server; about 15 minutes; needs Go and 55 GB of disk
-	@tests/tools/install nats
-	@$(BUILD_SHIPPED)
-	@HEADWATER_BIN=$(SHIPPED) tests/bench/history.py
+bench-history: bench-build ## restart time, memory and filtered reads of one stream of 5 and 50 GB, beside nats-server; about 15 minutes; needs Go and 55 GB of disk
+	@$(BENCH) history
 
-bench-slow-device: ## how long `interval` acknowledgements wait while writes or fsyncs are slow, beside nats-server; needs root and strace
-	@tests/tools/install nats
-	@$(BUILD_SHIPPED)
-	@HEADWATER_BIN=$(SHIPPED) tests/bench/slow_device.py
+bench-slow-device: bench-build ## how long `interval` acknowledgements wait while writes or fsyncs are slow, beside nats-server; needs root and strace
+	@$(BENCH) slow-device
 
-bench-failover: ## the longest time without an acknowledgement under twelve faults, and the pauses of nats.go programs under four, beside nats-server; ONLY=kill,disk,apps SERVERS=headwater ROUNDS=3 KEEP_LOGS=1; needs root, iptables and Go
-	@tests/tools/install nats
-	@$(BUILD_SHIPPED)
-	@HEADWATER_BIN=$(SHIPPED) tests/bench/failover.py --only "$(ONLY)" --rounds $(or $(ROUNDS),3) $(if $(SERVERS),--servers $(SERVERS)) $(if $(KEEP_LOGS),--keep-logs)
+bench-failover: bench-build ## the longest time without an acknowledgement under twelve faults, and the pauses of nats.go programs under four, beside nats-server; ONLY=kill,disk,apps SERVERS=headwater ROUNDS=3 KEEP_LOGS=1; needs root, iptables and Go
+	@$(BENCH) failover --only "$(ONLY)" --rounds $(or $(ROUNDS),3) $(if $(SERVERS),--servers $(SERVERS)) $(if $(KEEP_LOGS),--keep-logs)
 
-bench-saturate: ## publish at full speed for MINUTES=10; fails if there is an election
-	@tests/tools/install nats
-	@$(BUILD_SHIPPED)
-	@HEADWATER_BIN=$(SHIPPED) tests/bench/failover.py --part saturation --minutes $(or $(MINUTES),10) $(if $(KEEP_LOGS),--keep-logs)
+bench-saturate: bench-build ## publish at full speed for MINUTES=10; fails if there is an election
+	@$(BENCH) saturate --minutes $(or $(MINUTES),10) $(if $(KEEP_LOGS),--keep-logs)
 
-bench-catch-up: ## how long a wiped node takes to catch up with GIGABYTES=10 under load; needs about 5x that on disk
-	@tests/tools/install nats
-	@$(BUILD_SHIPPED)
-	@HEADWATER_BIN=$(SHIPPED) tests/bench/failover.py --part catch-up --gigabytes $(or $(GIGABYTES),10) $(if $(KEEP_LOGS),--keep-logs)
+bench-catch-up: bench-build ## how long a wiped node takes to catch up with GIGABYTES=10 under load; needs about 5x that on disk
+	@$(BENCH) catch-up --gigabytes $(or $(GIGABYTES),10) $(if $(KEEP_LOGS),--keep-logs)
 
-bench-quick: ## `make bench-cli` in under 3 minutes
-	@tests/tools/install nats
-	@$(BUILD_SHIPPED)
-	@PATH="$(TOOLS_PATH):$$PATH" python3 tests/bench/bench.py --quick --headwater $(SHIPPED)
+bench-quick: bench-build ## `make bench-cli` in under 3 minutes
+	@$(BENCH) cli --quick --rounds 1
 
 PARTS ?= streams,tail,consumers,connections,subjects,stored
 scale: ## what many streams, subjects, consumers, connections and 50 GB cost; about 15 minutes, PARTS=streams,tail,… for some
@@ -256,10 +233,8 @@ micro: ## each stage of the publish path by itself (criterion, which compares wi
 
 GB ?= 1,4,10
 SIZE ?= 1024
-restart: ## how long three nodes take to serve again with GB=1,4,10 stored in messages of SIZE=1024; needs 3x that on disk
-	@tests/tools/install nats
-	@$(BUILD_SHIPPED)
-	@PATH="$(TOOLS_PATH):$$PATH" python3 tests/bench/restart.py --gigabytes $(GB) --size $(SIZE) --headwater $(SHIPPED)
+restart: bench-build ## how long three nodes take to serve again with GB=1,4,10 stored in messages of SIZE=1024; needs 3x that on disk
+	@$(BENCH) restart --gigabytes $(GB) --size $(SIZE)
 
 fix: ## format and apply what clippy can fix
 	@$(CARGO) fmt --all

@@ -1,132 +1,84 @@
-#!/usr/bin/env python3
-"""Compares Headwater with nats-server on workloads like those of applications, and prints Markdown tables.
+"""Workloads like those of applications, beside nats-server.
 
-Each workload runs on three fresh nodes, under the Go client in load/. Headwater is HEADWATER_BIN or the `lto` build.
-docs/benchmarks.md describes the method.
+One nats.go program drives both servers, with its connections spread over all three nodes. Each workload gets fresh
+nodes, and by default runs for four seconds after a warm-up, in both modes and three rounds. The servers alternate in
+going first.
+
+Streams have three replicas and discard old messages at 256 MiB, or at about 100 MiB in `spread`. Buckets and the
+`replay` stream have no limit. Payloads are seeded random bytes, 512 B unless stated. A run fails if the saturating
+publishers' acknowledgements and the stored messages differ in number, or if a delivery is repeated or missing.
+
+- `small`, `medium`, `large`, `tls`: Six keep 500 publishes each in flight to 1,000 subjects of a full stream: 128 B, 1
+  KiB, 16 KiB, and 1 KiB over TLS.
+- `json`: The same with 1 KiB JSON documents, `Nats-Msg-Id` and 100,000 subjects.
+- `sustained`: `json` for ten minutes, in the first round and mode only.
+- `overwrites`: Six replace random keys of 100,000 with 256 B.
+- `single`, `spread`: 18 publish one message at a time to one stream, or 30 to 100 streams.
+- `jobs`: Three producers and three workers share a work queue, with a backlog of at most 5,000.
+- `objects`: Three replace objects of 4 MiB, and then get them.
+- `core`: Three core NATS publishers send 128 B to a subscriber on the next node.
+- `replay`: Three read 300,000 messages of 1 KiB that are not in the page cache, beside 2,000 msg/s in another stream.
+  Latencies are those of the live messages, and CPU includes them.
+- `pull-rate`, `push-rate`: 10,000 msg/s go to a consumer with an acknowledging worker on each node.
+- `filter-rate`: 1,000 msg/s go to 500 consumers with one subject each.
+- `watch-rate`: 2,000 puts a second go to nine watchers of a bucket.
+- `slow-rate`: 5,000 messages of 128 B a second go to random ones of 1,000 streams without limits, for 12 s. Latency
+  ends with the acknowledgement.
+
+Latency is measured open-loop, from the time at which a message was due until its delivery. It includes up to 1 ms of
+the client's timer lag.
+
+The figures at scale 1 are given above. A saturated stream is filled to its limit first, so that both servers discard.
+Core NATS messages are never stored, so `core` does the same work in both modes. These limit Headwater's throughput:
+
+- Small pipelined messages are limited by cache misses in the subject index and the duplicate window. An overwrite also
+  reads the message that it removes.
+- Large messages are limited by copying, and by the disk's bandwidth.
+- A message that is published alone crosses four sockets and takes a Raft round of its own.
 """
 
 import argparse
-import statistics
-import sys
-import tempfile
-from collections.abc import Iterator
-from pathlib import Path
-from typing import NamedTuple
 
-import bench
-from feature_report import Results, Sample, cell, speedup, summarize, table
-from features import build_client, describe, find_binaries, run_client, scale_factor, scenario_servers
+from harness import BOTH, MODES, run_client, scenario_servers, turns
+from lib.cluster import Cluster
+from report import LATENCY, THROUGHPUT, Results, compared, each
+from tls_cluster import TlsCluster
 
-NODES = 3
-
-
-class Workload(NamedTuple):
-    """What is special about a workload."""
-
-    # Its rate is fixed, so CPU and latency are what differs.
-    is_scheduled: bool = False
-    uses_tls: bool = False
-    # It runs in the first round and mode only.
-    runs_once: bool = False
+SATURATING = ("small", "json", "medium", "large", "overwrites", "single", "spread", "jobs", "objects", "core", "tls")
+# Their rate is fixed, so CPU and latency are what differs.
+SCHEDULED = ("pull-rate", "filter-rate", "push-rate", "watch-rate", "slow-rate")
+WORKLOADS = (*SATURATING, "replay", *SCHEDULED, "sustained")
+OPTIONS = {"only": WORKLOADS, "servers": BOTH, "mode": None, "rounds": 3, "scale": 1.0, "step": None}
 
 
-WORKLOADS = {
-    "small": Workload(),
-    "json": Workload(),
-    "medium": Workload(),
-    "large": Workload(),
-    "overwrites": Workload(),
-    "single": Workload(),
-    "spread": Workload(),
-    "jobs": Workload(),
-    "objects": Workload(),
-    "core": Workload(),
-    "tls": Workload(uses_tls=True),
-    "replay": Workload(),
-    "pull-rate": Workload(is_scheduled=True),
-    "filter-rate": Workload(is_scheduled=True),
-    "push-rate": Workload(is_scheduled=True),
-    "watch-rate": Workload(is_scheduled=True),
-    "slow-rate": Workload(is_scheduled=True),
-    "sustained": Workload(runs_once=True),
-}
+def arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--skip", choices=WORKLOADS, nargs="+", default=[], help="not these")
 
 
-def rate(samples: list[Sample]) -> str:
-    rates = [1e6 / sample.wall_us for sample in samples]
-    if not rates:
-        return "failed"
-    return f"{statistics.median(rates):,.0f}" + (f" ± {bench.spread(rates):.0f}%" if len(rates) > 1 else "")
+def measure(args: argparse.Namespace, results: Results, name: str, mode: str, server: str) -> None:
+    kind = "latency" if name in SCHEDULED else "throughput"
+    with scenario_servers(args, server, 3, mode, kind=TlsCluster if name == "tls" else Cluster) as (cluster, command):
+        run_client([*command, name], cluster, results, server, lambda step: (kind, step, f"`{mode}`"))
 
 
-def rows(workload: str, mode: str, results: Results) -> Iterator[list[str]]:
-    medians = [{step: summarize(samples) for step, samples in steps.items()} for steps in results.values()]
-    for step, sample in {step: sample for steps in medians for step, sample in steps.items()}.items():
-        rates = " / ".join(rate(steps.get(step, [])) for steps in results.values())
-        ratio = speedup(medians, step, "cpu_us" if WORKLOADS[workload].is_scheduled else "wall_us")
-        latencies = [cell(medians, step, field) if sample.p99_ms else "" for field in ("p50_ms", "p99_ms")]
-        cpu, client_cpu, peak = (cell(medians, step, field) for field in ("cpu_us", "client_cpu_us", "peak_mib"))
-        yield [step, f"`{mode}`", rates, ratio, cpu, client_cpu, *latencies, peak]
+def run(args: argparse.Namespace, results: Results) -> None:
+    if not (names := [name for name in args.only if name not in args.skip]):
+        args.error("--skip leaves no workload")
+    modes = [args.mode] if args.mode else MODES
+    rows = [(name, mode) for name in names for mode in modes if name != "sustained"]
+    for (name, mode), server in turns(args.rounds, rows, args.binaries):
+        measure(args, results, name, mode, server)
+    for name, server in turns(int("sustained" in names), ["sustained"], args.binaries):
+        measure(args, results, name, modes[0], server)
 
 
-def report(results: dict[tuple[str, str], Results]) -> str:
-    def part(ratio: str, is_scheduled: bool) -> str:
-        head = ["Workload", "Mode", "Per second", ratio, "CPU µs", "Client CPU µs", "p50 ms", "p99 ms", "Peak MiB"]
-        chosen = [key for key in results if WORKLOADS[key[0]].is_scheduled == is_scheduled]
-        return table(head, [row for key in chosen for row in rows(*key, results[key])])
-
-    return "\n\n".join(filter(None, [part("Throughput ratio", False), part("CPU ratio", True)]))
-
-
-def parse_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", choices=WORKLOADS, action="extend", nargs="+", help="only these workloads")
-    parser.add_argument("--skip", choices=WORKLOADS, action="extend", nargs="+", default=[], help="not these")
-    parser.add_argument("--server", choices=bench.FAMILIES, help="only this server")
-    parser.add_argument("--mode", choices=bench.MODES, help="only this durability")
-    parser.add_argument("--rounds", type=int, default=3, help="runs of each workload (default: 3)")
-    parser.add_argument("--scale", type=scale_factor, default=1.0, help="factor for every duration and count")
-    args = parser.parse_args()
-    if args.rounds < 1:
-        parser.error("--rounds must be at least 1")
-    args.workloads = [name for name in args.only or WORKLOADS if name not in args.skip]
-    if not args.workloads:
-        parser.error("--skip leaves no workload")
-    return args
-
-
-def main() -> int:
-    args = parse_arguments()
-    binaries = find_binaries(args.server)
-    servers, modes = list(binaries), [args.mode] if args.mode else list(bench.MODES)
-    environment = describe(binaries)
-    results: dict[tuple[str, str], Results] = {}
-    failed = []
-    runs = [(n, name, mode) for n in range(args.rounds) for name in args.workloads for mode in modes]
-    with tempfile.TemporaryDirectory(prefix="headwater-bench-") as directory:
-        client = build_client(Path(directory))
-        bench.touch_memory(min(int(8 * args.scale), bench.available_gigabytes() // 3))
-        for n, name, mode in runs:
-            workload = WORKLOADS[name]
-            if workload.runs_once and (n, mode) != (0, modes[0]):
-                continue
-            collected = results.setdefault((name, mode), {server: {} for server in servers})
-            for server in servers[::-1] if n % 2 else servers:
-                print(f"round {n + 1}: {name}, {mode}, {server}", file=sys.stderr)
-                settings = argparse.Namespace(mode=mode, scale=args.scale)
-                with scenario_servers(settings, client, NODES, server, binaries[server], workload.uses_tls) as started:
-                    cluster, command = started
-                    steps = run_client([*command, name], cluster)
-                if steps is None:
-                    failed.append(f"{name}, {mode}, {server}")
-                for step, samples in (steps or {}).items():
-                    collected[server].setdefault(step, []).extend(samples)
-    print(*environment, f"- rounds: {args.rounds}, scale: {args.scale:g}", sep="\n")
-    print(f"\nCells show {' / '.join(servers)}.\n\n{report(results)}")
-    if failed:
-        print(f"\nFAILED: {'; '.join(failed)}")
-    return 1 if failed else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+def tables(results: Results) -> dict[str, str]:
+    saturating, scheduled, labels = results.rows("throughput"), results.rows("latency"), ["Workload", "Mode"]
+    replays = {row: sides for row, sides in saturating.items() if "replay" in row[0]}
+    costs = {"Client CPU µs": each("client_cpu_us"), "Peak MiB": each("peak_mib")}
+    return {
+        "throughput": compared(saturating, labels, THROUGHPUT | {"Peak MiB": each("peak_mib", pick=max)}),
+        "latency": compared(scheduled, labels, {"Per second": each("rate"), **LATENCY, "CPU µs": each("cpu_us")}),
+        "replay-latency": compared(replays, labels, LATENCY),
+        "apps-costs": compared(saturating | scheduled, labels, costs),
+    }

@@ -1,26 +1,25 @@
-#!/usr/bin/env python3
-"""Compares backup and restore with a plain copy of the stream's files to and from the same directory.
+"""Backup and restore, beside a plain copy of one replica's files.
 
-Headwater is HEADWATER_BIN or the `lto` build. Files are evicted from the page cache before each step, and the copies
-are fsynced as backups are. Prints a Markdown table.
+Files are evicted from the page cache before each step, and the copies are fsynced as backups are. S3 is not measured.
+An R3 restore writes three copies to the one disk, and starts the second and third after the first.
 """
 
 import argparse
 import json
 import os
-import re
 import shutil
 import subprocess
 import tempfile
 import time
 from pathlib import Path
 
-import bench
+from harness import positive, proc_field, touch_memory
 from lib.client import Client
 from lib.cluster import Cluster
 from lib.connection import js_api, stream_leader
-from lib.programs import find_headwater
+from report import Results, compared, each
 
+OPTIONS = {"replicas": 1, "size": 1024}
 BATCH_BYTES = 4 << 20
 
 
@@ -55,7 +54,7 @@ def copy(source: Path, target: Path, copies: int = 1) -> float:
 
 
 def peak_mib(pid: int) -> float:
-    return int(re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) / 1024
+    return proc_field(pid, "status", "VmHWM") / 1024
 
 
 def command(cluster: Cluster, verb: str, storage: Path) -> tuple[float, float, dict[str, int]]:
@@ -68,8 +67,9 @@ def command(cluster: Cluster, verb: str, storage: Path) -> tuple[float, float, d
     return time.monotonic() - started, max(peak_mib(pid) - was for pid, was in before.items()), result
 
 
-def measure(home: Path, target: Path, nodes: int, count: int, size: int) -> None:
-    binary, storage = find_headwater(("lto",)), target / "backups"
+def measure(args: argparse.Namespace, results: Results, target: Path) -> None:
+    home, binary, storage = args.directory, args.binaries["headwater"], target / "backups"
+    nodes, size, count = args.replicas, args.size, int(args.gigabytes * 1e9 / args.size)
     with Cluster("headwater", binary, nodes, home / "old") as old:
         old.wait_ready()
         js_api(old.client_ports[0], "STREAM.CREATE.B", {"name": "B", "num_replicas": nodes})
@@ -91,26 +91,23 @@ def measure(home: Path, target: Path, nodes: int, count: int, size: int) -> None
         restore = command(new, "restore", storage)
     assert restore[2]["messages"] == count, restore
     total = backup[2]["uploaded_bytes"]
-    print(f"{count} messages of {size} bytes, R{nodes}\n")
-    print("| Step | MB/s | Plain copy, MB/s | Ratio | Added memory of a node |\n|---|---|---|---|---|")
-    restores = [(f"Restore, beside a copy to {n} of {nodes} nodes", restore, plain) for n, plain in copies_back.items()]
+    restores = [("Restore" + f", beside {n} copies" * (n > 1), restore, plain) for n, plain in copies_back.items()]
     for name, (seconds, memory, _), plain in [("Backup", backup, copy_out), *restores]:
-        rates = f"{total / seconds / 1e6:.0f} | {total / plain / 1e6:.0f}"
-        print(f"| {name} | {rates} | {plain / seconds:.2f} | {memory:.0f} MiB |")
-    print(f"\nThe unchanged stream uploaded {unchanged[2]['uploaded_bytes'] / total:.3%} in {unchanged[0]:.2f} s.")
+        results.add(("backup", name), "headwater", rate=total / seconds / 1e6, plain=total / plain / 1e6, memory=memory)
+    print(f"The unchanged stream uploaded {unchanged[2]['uploaded_bytes'] / total:.3%} in {unchanged[0]:.2f} s.")
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--gigabytes", type=float, default=5)
-    parser.add_argument("--size", type=int, default=1024, help="bytes of a payload")
-    parser.add_argument("--nodes", type=int, choices=(1, 3), default=1, help="also the number of replicas")
+def run(args: argparse.Namespace, results: Results) -> None:
+    touch_memory(3 * args.gigabytes)
+    with tempfile.TemporaryDirectory(dir=args.target or args.directory) as target:
+        measure(args, results, Path(target))
+
+
+def arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--gigabytes", type=positive(float), default=5, help="size of the stream (default: 5)")
     parser.add_argument("--target", help="directory for the backup (default: beside the nodes' stores)")
-    args = parser.parse_args()
-    bench.touch_memory(min(int(3 * args.gigabytes), bench.available_gigabytes() * 2 // 3))
-    with tempfile.TemporaryDirectory() as home, tempfile.TemporaryDirectory(dir=args.target) as target:
-        measure(Path(home), Path(target), args.nodes, int(args.gigabytes * 1e9 / args.size), args.size)
 
 
-if __name__ == "__main__":
-    main()
+def tables(results: Results) -> dict[str, str]:
+    columns = {"MB/s": each("rate"), "Plain copy, MB/s": each("plain"), "Added MiB of memory": each("memory")}
+    return {"backup": compared(results.rows("backup"), ["Step"], columns)}

@@ -1,40 +1,52 @@
-#!/usr/bin/env python3
-"""Side by side: nats-server and Headwater, three nodes each, the same `nats bench` rows.
+"""The rows of `nats bench`, beside nats-server. It needs no client of ours.
 
-    bench.py [--quick] [--headwater BINARY] [--csv DIR] [--rounds N] [--rows SUBSTRING] [--only nats-server|headwater] [--uncompressed]
+- async: Publishes 500 messages, then waits for their acknowledgements.
+- sync: Publishes one message at a time.
+- atomic: Publishes atomic batches of 500.
+- fast: Uses fast ingest, asking for one acknowledgement per 500 messages.
+- consume: Reads through a durable consumer and acknowledges every message.
+- ordered: Reads through an ordered consumer.
+- kv put: Publishes synchronously to `$KV.bench.<key>`, as an SDK's put does. `nats bench kv put` is not used, because
+  it can only send zeros.
+- kv get: Reads one key at a time.
 
-One server family runs at a time, on clean directories; the families alternate in every round. What
-is measured, and what it does not say, is in docs/benchmarks.md.
+- One three-node cluster runs at a time, with fresh directories for each mode and round. The servers alternate in going
+  first.
+- Streams use file storage, `discard: new`, an 8 GiB limit, direct get and three replicas, except in the R1 rows. A
+  stream is purged before each row.
+- Every client connects to the stream's leader.
+- Page cache memory is touched once before the first round, and 20,000 uncounted messages warm up each cluster.
+- The run fails if the client reports an error, if the stream does not hold exactly the number of messages sent, or if
+  its first or last message differs from the intended payload.
+
+Both servers receive the same seeded random bytes through `nats bench js pub --payload FILE`. Without that flag the
+client sends zeros, and the larger rows would measure compression.
+
+Stream compression is off in both servers, and so is nats-server's route compression. Each keeps its built-in attempt to
+compress single messages: nats-server in its Raft log above 8 KiB, Headwater from 1 KiB. All messages of a row are
+identical, but neither server compresses across messages with these settings.
+
+A latency is that of one batch. Bytes are counted at the block device, so they include other processes, and delayed
+writeback falls into a later row. Peak memory is the sum of the three nodes' high-water marks since the cluster started.
 """
 
-import argparse
 import csv
-import os
-import platform
 import re
-import shutil
-import signal
-import statistics
 import subprocess
-import sys
-import tempfile
-import time
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 import payload
-from lib.cluster import Cluster
+import record
+from harness import BOTH, MODES, create_stream, fresh_nodes, metadata, touch_memory, turns
 from lib.connection import js_api, stream_leader
-from lib.programs import find_headwater, find_nats_cli, find_nats_server
+from lib.programs import find_nats_cli
+from report import LATENCY, THROUGHPUT, compared, each, median, ratio
 
 MAX_BYTES = 8 << 30
-FAMILIES = ("nats-server", "headwater")
-# What confirms a message, and how each family is told so.
-MODES = {
-    "interval": "confirmed when a quorum has written it; synced every 2 min",
-    "always": "confirmed when a quorum has synced it",
-}
+OPTIONS = {"servers": BOTH, "rounds": 3}
 # Rows that read what was published before.
 READS = ("consume", "ordered", "kv get")
 
@@ -84,36 +96,21 @@ ROWS = [
 ]
 
 
-class Result:
+class Result(NamedTuple):
     """One run of one row."""
 
-    def __init__(self, rate, latencies, cpu_us, written, peak, leader, problem=""):
-        self.rate, self.latencies, self.cpu_us, self.written, self.peak = rate, latencies, cpu_us, written, peak
-        self.leader, self.problem = leader, problem
-
-
-def touch_memory(gigabytes):
-    """Touches page-cache pages once, so that their first touch is nobody's cost, then frees them."""
-    with tempfile.NamedTemporaryFile(prefix="headwater-bench-touch-", dir=tempfile.gettempdir()) as file:
-        block = b"\0" * (4 << 20)
-        for _ in range(gigabytes * 256):
-            file.write(block)
-        file.flush()
-
-
-def available_gigabytes():
-    for line in Path("/proc/meminfo").read_text().splitlines():
-        if line.startswith("MemAvailable:"):
-            return int(line.split()[1]) >> 20
-    return 0
+    rate: float
+    latencies: dict
+    cpu_us: float
+    written: float
+    peak: int
+    leader: str
+    problem: str
 
 
 def create_streams(cluster, mode, rows):
     """Makes the streams that `nats bench --create` and `nats kv add` would make, with the row's durability."""
-    metadata = {}
-    if cluster.kind == "headwater":
-        metadata = {"headwater.sync_mode": mode} | ({"headwater.sync_interval": "2m"} if mode == "interval" else {})
-    common = {"storage": "file", "retention": "limits", "discard": "new", "max_bytes": MAX_BYTES, "allow_direct": True, "metadata": metadata}
+    common = {"storage": "file", "retention": "limits", "discard": "new", "max_bytes": MAX_BYTES, "allow_direct": True, "metadata": metadata(mode)}
     streams = {
         row.stream: {"subjects": [row.subject], "num_replicas": row.replicas, "allow_atomic": True, "allow_batched": True}
         for row in rows if not row.kind.startswith("kv")
@@ -123,16 +120,7 @@ def create_streams(cluster, mode, rows):
             "subjects": ["$KV.bench.>"], "num_replicas": 3, "max_msgs_per_subject": 1, "allow_rollup_hdrs": True, "deny_delete": True,
         }
     for name, config in streams.items():
-        # nats-server may not answer one that comes while its nodes find each other. Asked for again, it is the same stream.
-        for left in reversed(range(6)):
-            try:
-                answer = js_api(cluster.client_ports[0], f"STREAM.CREATE.{name}", {"name": name, **common, **config}, timeout=10)
-                break
-            except TimeoutError:
-                if not left:
-                    raise
-        if "error" in answer:
-            raise RuntimeError(f"creating {name}: {answer['error']}")
+        create_stream(cluster, name, **common, **config)
 
 
 def bench(nats, port, row, kind, msgs):
@@ -191,119 +179,26 @@ def measure(cluster, nats, row, msgs):
     return Result(rate, latencies, (after_cpu - cpu) * 1e6 / msgs, (after_written - written) / msgs, peak, leader, problem)
 
 
-def run_family(kind, binary, flags, nats, mode, rows, quick, directory):
-    """A fresh cluster for one mode; every row of that mode once, after one run that warms up. `flags` are those of Headwater's nodes."""
-    directory = directory / f"{kind}-{mode}"
-    shutil.rmtree(directory, ignore_errors=True)
-    results = {}
-    cluster = Cluster(kind, binary, 3, directory, sync_always=mode == "always")
-    cluster.flags = [flags] * 3
-    with cluster:
-        cluster.wait_ready()
-        warm = Row(mode, "async", 8, 128, 0, 0)
-        create_streams(cluster, mode, [warm, *rows])
-        measure(cluster, nats, warm, 20_000)
-        for row in rows:
-            results[row] = measure(cluster, nats, row, row.quick if quick else row.msgs)
-            if results[row].problem:
-                print(f"PROBLEM {kind}, {row.name}: {results[row].problem}", flush=True)
-        for i in range(3):
-            cluster.kill(i, signal.SIGTERM)
-    shutil.rmtree(directory, ignore_errors=True)
-    return results
-
-
-def median(values):
-    return statistics.median(values) if values else float("nan")
-
-
-def spread(values):
-    return (max(values) - min(values)) / median(values) / 2 * 100 if len(values) > 1 and median(values) else 0.0
-
-
-def good(results):
-    return [result for result in results if not result.problem]
-
-
-def show(collected, rows, families):
-    """The table: medians per row and family, and the ratios."""
-    head = (
-        f"{'row':40} {'server':12} {'msg/s':>9} {'±%':>4} {'p50 ms':>8} {'p99 ms':>8} {'CPU µs/msg':>10} {'B written/msg':>13} {'peak MiB':>8}  {'leader':10}"
-    )
-    print("\n" + head + "\n" + "-" * len(head))
-    for row in rows:
-        medians = {}
-        for kind in families:
-            results = good(collected[kind].get(row, []))
-            if not results:
-                print(f"{row.name:40} {kind:12} {'failed':>9}")
-                continue
-            rates = [result.rate for result in results]
-            medians[kind] = (median(rates), median([r.cpu_us for r in results]))
-            leaders = ",".join(sorted({result.leader for result in results}))
-            p50, p99 = (median([r.latencies.get(name, float("nan")) for r in results]) / 1000 for name in ("P50", "P99"))
-            print(
-                f"{row.name:40} {kind:12} {median(rates):9,.0f} {spread(rates):4.0f} {p50:8.2f} {p99:8.2f} {medians[kind][1]:10.2f}"
-                f" {median([r.written for r in results]):13,.0f} {max(r.peak for r in results) / 2**20:8.0f}  {leaders:10}"
-            )
-        if len(medians) == 2:
-            (their_rate, their_cpu), (our_rate, our_cpu) = medians["nats-server"], medians["headwater"]
-            print(f"{'':40} {'ratio':12} {our_rate / their_rate:8.2f}x {'':4} {'':8} {'':8} {our_cpu / their_cpu if their_cpu else 0:9.2f}x")
-
-
-def markdown(collected, rows, environment):
-    """The environment and the medians, as docs/benchmarks.md shows them."""
-    both = len(collected) == len(FAMILIES)
-    names = ["Headwater" if kind == "headwater" else kind for kind in collected]
-    order = " / ".join(names)
-    head = ["Workload", *(f"{name} msg/s" for name in names), *(["Ratio"] if both else []), f"CPU µs/msg ({order})", f"p99 ms ({order})"]
-    table = [head, ["---"] + ["---:"] * (len(head) - 1)]
-    for row in rows:
-        name = row.name.replace(row.mode, f"`{row.mode}`", 1)
-        runs = [collected[kind][row] for kind in collected]
-        if any(r.problem for results in runs for r in results):
-            table.append([name] + ["failed"] * (len(head) - 1))
-            continue
-        rates = [[r.rate for r in results] for results in runs]
-        p99 = [[r.latencies["P99"] / 1000 for r in results if "P99" in r.latencies] for results in runs]
-        table.append([
-            name,
-            *(f"{median(each):,.0f}" + (f" ± {spread(each):.0f}%" if len(each) > 1 else "") for each in rates),
-            *([f"{median(rates[1]) / median(rates[0]):.2f}"] if both else []),
-            " / ".join(f"{median([r.cpu_us for r in results]):.1f}" for results in runs),
-            " / ".join(f"{median(each):.1f}" for each in p99) if all(p99) else "n/a",
-        ])
-    return "\n".join([*(f"- {line}" for line in environment), "", *(f"| {' | '.join(cells)} |" for cells in table)]) + "\n"
-
-
-def chart(collected, rows):
-    """Bars of messages a second, Headwater's over nats-server's, as SVG: each row to its own scale, with the numbers."""
+def chart(rows):
+    """Bars of messages a second as SVG. Each row has its own scale."""
     left, wide, high = 300, 420, 40
-    height = 60 + high * len(rows)
     out = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {left + wide + 150} {height}" font-family="sans-serif" font-size="13">',
-        f'<rect width="{left + wide + 150}" height="{height}" fill="#fff"/>',
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {left + wide + 200} {40 + high * len(rows)}" font-family="sans-serif" font-size="13">',
+        '<rect width="100%" height="100%" fill="#fff"/>',
         '<text x="10" y="22" font-size="15" font-weight="bold">Messages a second, three nodes and the client on one machine</text>',
-        f'<rect x="{left}" y="32" width="12" height="12" fill="#0b7a75"/><text x="{left + 18}" y="43">Headwater</text>',
-        f'<rect x="{left + 110}" y="32" width="12" height="12" fill="#b8bec6"/><text x="{left + 128}" y="43">nats-server</text>',
     ]
-    for n, row in enumerate(rows):
-        top = 56 + n * high
-        rates = {kind: median([r.rate for r in good(collected[kind].get(row, []))]) for kind in FAMILIES}
-        most = max(rate for rate in rates.values() if rate == rate) if any(rate == rate for rate in rates.values()) else 1
-        out.append(f'<text x="{left - 10}" y="{top + 19}" text-anchor="end">{row.name}</text>')
-        for at, (kind, color) in enumerate((("headwater", "#0b7a75"), ("nats-server", "#b8bec6"))):
-            rate = rates[kind]
-            if rate != rate:
-                continue
-            length = max(1, wide * rate / most)
-            label = f"{rate:,.0f}" + (f" ({rate / rates['nats-server']:.1f}×)" if kind == "headwater" and rates["nats-server"] == rates["nats-server"] else "")
+    for n, ((name,), sides) in enumerate(rows.items()):
+        top, rates = 36 + n * high, {kind: median(runs, "rate") for kind, runs in sides.items() if runs}
+        out.append(f'<text x="{left - 10}" y="{top + 19}" text-anchor="end">{name}</text>')
+        for at, (kind, rate) in enumerate(rates.items()):
+            length, color = max(1, wide * rate / max(rates.values())), "#0b7a75" if kind == "headwater" else "#b8bec6"
+            label = f"{kind}: {rate:,.0f}" + (f" ({ratio(sides)}×)" if at else "")
             out.append(f'<rect x="{left}" y="{top + at * 16}" width="{length:.0f}" height="14" fill="{color}"/>')
             out.append(f'<text x="{left + length + 6:.0f}" y="{top + at * 16 + 11}" font-size="11">{label}</text>')
     return "\n".join([*out, "</svg>"]) + "\n"
 
 
-def write_files(path, collected, rows, environment):
+def write_files(path, collected, environment, results):
     path.mkdir(parents=True, exist_ok=True)
     with open(path / "runs.csv", "w", newline="", encoding="utf-8") as file:
         writer = csv.writer(file)
@@ -320,84 +215,41 @@ def write_files(path, collected, rows, environment):
                         r.peak, r.leader, r.problem,
                     ])
     (path / "environment.txt").write_text("\n".join(environment) + "\n", encoding="utf-8")
-    (path / "results.md").write_text(markdown(collected, rows, environment), encoding="utf-8")
-    if len(collected) == len(FAMILIES):
-        (path / "chart.svg").write_text(chart(collected, rows), encoding="utf-8")
+    (path / "results.md").write_text("\n".join([*environment, "", tables(results)["cli"], ""]), encoding="utf-8")
+    (path / "chart.svg").write_text(chart(results.rows("cli")), encoding="utf-8")
 
 
-def describe(binaries, nats, quick, rounds, directory=None):
-    def first_line(*command):
-        done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
-        return (done.stdout.strip().splitlines() or ["unknown"])[0]
-
-    model = next((line.split(":", 1)[1].strip() for line in Path("/proc/cpuinfo").read_text().splitlines() if line.startswith("model name")), "unknown")
-    filesystem = first_line("findmnt", "--noheadings", "--output", "FSTYPE", "--target", directory or tempfile.gettempdir())
-    return [
-        f"date: {time.strftime('%Y-%m-%d', time.gmtime())}",
-        f"machine: {os.cpu_count()} cores ({model}), {available_gigabytes()} GiB available, Linux {platform.release()}, {filesystem}, load before {os.getloadavg()[0]:.1f}",
-        *(f"{kind}: {first_line(binary, '--version')}" for kind, binary in binaries.items()),
-        f"client: nats {first_line(nats, '--version')}, all connections to the stream's leader",
-        f"payload: random bytes, seed {payload.SEED}",
-        f"{rounds} round{'s' if rounds > 1 else ''}, alternating{', quick: few messages, not for comparison with other runs' if quick else ''}",
-    ]
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--quick", action="store_true", help="one round of few messages, under 3 minutes")
-    parser.add_argument("--headwater", help="the binary; otherwise HEADWATER_BIN or target/lto/headwater")
-    parser.add_argument("--csv", type=Path, help="write results.md, runs.csv, environment.txt and chart.svg into this folder")
-    parser.add_argument("--rounds", type=int, help="rounds; 3 unless --quick")
+def arguments(parser):
+    parser.add_argument("--quick", action="store_true", help="few messages, so its figures are not comparable")
+    parser.add_argument("--csv", type=Path, help="write results.md, runs.csv, environment.txt and chart.svg into this directory")
     parser.add_argument("--rows", default="", help="only rows whose name contains this")
-    parser.add_argument("--only", choices=FAMILIES, help="only this server")
     parser.add_argument("--uncompressed", action="store_true", help="run Headwater at format level 1, where it does not attempt compression")
-    args = parser.parse_args()
 
-    # Compression is the second format level.
-    flags = ["--format-level", "1"] if args.uncompressed else []
-    nats = find_nats_cli()
-    families = [args.only] if args.only else list(FAMILIES)
-    binaries = {"nats-server": find_nats_server} if "nats-server" in families else {}
-    binaries = {kind: find() for kind, find in binaries.items()}
-    if "headwater" in families:
-        binaries["headwater"] = args.headwater or find_headwater(("lto",))
-    rounds = args.rounds or (1 if args.quick else 3)
+
+def run(args, results):
     rows = [row for row in ROWS if args.rows in row.name and (row.quick or not args.quick)]
     if not rows:
-        sys.exit(f"no row's name contains {args.rows!r}: {'; '.join(row.name for row in ROWS)}")
-    environment = describe(binaries, nats, args.quick, rounds)
-    if flags:
-        environment.append(f"headwater flags: {' '.join(flags)}")
-    print("\n".join(environment))
-    for mode, meaning in MODES.items():
-        print(f"{mode}: {meaning}")
-
-    touch_memory(max(0, min(2 if args.quick else 8, available_gigabytes() // 3)))
-    collected = {kind: {} for kind in families}
-    started = time.monotonic()
-    directory = Path(tempfile.mkdtemp(prefix="headwater-bench-"))
-    try:
-        for number in range(rounds):
-            for mode in MODES:
-                mode_rows = [row for row in rows if row.mode == mode]
-                # Who goes first alternates, so that a drift of the machine hits both alike.
-                for kind in families if number % 2 == 0 else families[::-1]:
-                    if not mode_rows:
-                        continue
-                    print(f"round {number + 1} of {rounds}: {kind}, {mode}", flush=True)
-                    for row, result in run_family(kind, binaries[kind], flags, nats, mode, mode_rows, args.quick, directory).items():
-                        collected[kind].setdefault(row, []).append(result)
-    finally:
-        shutil.rmtree(directory, ignore_errors=True)
-    show(collected, rows, families)
-    print("\n" + markdown(collected, rows, environment), end="")
-    print(f"\n{time.monotonic() - started:.0f} s in all")
+        args.error(f"no row's name contains {args.rows!r}: {'; '.join(row.name for row in ROWS)}")
+    nats, collected = find_nats_cli(), {kind: {} for kind in args.binaries}
+    touch_memory(2 if args.quick else 8)
+    for mode, kind in turns(args.rounds, dict.fromkeys(row.mode for row in rows), args.binaries):
+        # Compression is the second format level.
+        with fresh_nodes(args, kind, 3, mode, ["--format-level", "1"] if args.uncompressed else []) as cluster:
+            warm, own = Row(mode, "async", 8, 128, 0, 0), [row for row in rows if row.mode == mode]
+            create_streams(cluster, mode, [warm, *own])
+            measure(cluster, nats, warm, 20_000)
+            for row in own:
+                collected[kind].setdefault(row, []).append(r := measure(cluster, nats, row, row.quick if args.quick else row.msgs))
+                if r.problem:
+                    results.failures.append(f"{kind}, {row.name}: {r.problem}")
+                    continue
+                p50, p99 = (r.latencies.get(name, 0) / 1000 for name in ("P50", "P99"))
+                results.add(("cli", row.name), kind, rate=r.rate, cpu_us=r.cpu_us, p50_ms=p50, p99_ms=p99, written=r.written, peak_mib=r.peak / 2**20)
     if args.csv:
-        write_files(args.csv, collected, rows, environment)
-        print(f"written: {', '.join(sorted(str(file) for file in args.csv.iterdir()))}")
-    failed = [result for rows in collected.values() for results in rows.values() for result in results if result.problem]
-    return 1 if failed else 0
+        environment = [record.describe(record.take(args.binaries, args.commit)), f"- Client: nats {record.first_line(nats, '--version')}"]
+        write_files(args.csv, collected, environment, results)
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def tables(results):
+    costs = {"Bytes written": each("written"), "Peak MiB": each("peak_mib")}
+    return {"cli": compared(results.rows("cli"), ["Workload"], THROUGHPUT | LATENCY | costs)}

@@ -1,33 +1,27 @@
-#!/usr/bin/env python3
-"""System calls, context switches and allocations for each message of a row of the bench, all three nodes together.
+"""System calls, context switches and allocations for each message of a `cli` row.
 
-    counts.py [--rows SUBSTRING] --headwater BINARY
-
-The binary has to count: cargo build --profile lto -p headwater --features count-allocations.
-Needs perf (Debian's linux-perf)
-and the right to use it.
+The figures are of all three nodes together. It needs perf (Debian's linux-perf), the right to use it, and a binary from
+`cargo build --profile lto -p headwater --features count-allocations`.
 """
 
-import argparse
 import re
 import shutil
 import signal
 import subprocess
 import sys
 import tempfile
-from pathlib import Path
 
 import bench
 from lib.cluster import Cluster
 from lib.programs import find_nats_cli
 
+OPTIONS = {}
 EVENTS = ("raw_syscalls:sys_enter", "context-switches")
 
 
 def count(binary, row, msgs):
     """Starts nodes, publishes so many messages, and stops them: what the nodes allocated in all, and the events meanwhile."""
-    directory = Path(tempfile.mkdtemp(prefix="headwater-counts-"))
-    try:
+    with tempfile.TemporaryDirectory(prefix="headwater-counts-") as directory:
         with Cluster("headwater", binary, 3, directory, sync_always=row.mode == "always") as cluster:
             cluster.wait_ready()
             bench.create_streams(cluster, row.mode, [row])
@@ -41,8 +35,6 @@ def count(binary, row, msgs):
             for i in range(3):
                 cluster.kill(i, signal.SIGTERM)
             logs = [re.search(r"allocations=(\d+)", cluster.log_tail(i)) for i in range(3)]
-    finally:
-        shutil.rmtree(directory, ignore_errors=True)
     if not all(logs):
         sys.exit("the binary does not count: build it with --features count-allocations")
     events = [re.search(rf"^(\d+);.*{event}", lines, re.MULTILINE) for event in EVENTS]
@@ -51,21 +43,17 @@ def count(binary, row, msgs):
     return [*(int(event[1]) for event in events), sum(int(log[1]) for log in logs)]
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+def arguments(parser):
     parser.add_argument("--rows", default="", help="only rows that write and whose name contains this")
-    parser.add_argument("--headwater", required=True, help="a binary that counts")
-    args = parser.parse_args()
+
+
+def run(args, _):
     rows = [row for row in bench.ROWS if args.rows in row.name and row.kind not in bench.READS]
     if not shutil.which("perf"):
         sys.exit("perf is missing: install linux-perf")
     print(f"{'per message':40} {'system calls':>12} {'context switches':>16} {'allocations':>12}")
     for row in rows:
         # Half of the messages less, so that what a start costs does not count.
-        half, whole = (count(args.headwater, row, msgs) for msgs in (row.msgs // 2, row.msgs))
+        half, whole = (count(args.binaries["headwater"], row, msgs) for msgs in (row.msgs // 2, row.msgs))
         each = [(b - a) / (row.msgs - row.msgs // 2) for a, b in zip(half, whole, strict=True)]
         print(f"{row.name:40} {each[0]:12.2f} {each[1]:16.2f} {each[2]:12.2f}", flush=True)
-
-
-if __name__ == "__main__":
-    main()

@@ -15,7 +15,6 @@ from failover_rows import Roles
 from failover_streams import gather_leaders, leaders
 from faults import FaultyCluster
 from lib.processes import tail
-from lib.programs import go
 from lib.waiting import Failed, expect
 
 # nats.go takes 30 s to give up on a pull of `Consume`.
@@ -33,13 +32,6 @@ class Outcome:
     delay: float | None = None
     repeated: int | None = None
     problem: str = ""
-
-
-def build_programs(directory: Path) -> Path:
-    """May download modules, so call it before entering the namespaces."""
-    binary = directory / "programs"
-    go(Path(__file__).resolve().parent / "load", "build", "-o", binary, "./failover")
-    return binary
 
 
 def run_app_trial(

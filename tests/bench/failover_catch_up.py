@@ -1,5 +1,15 @@
-"""Measures how long a node with an empty store takes to catch up with a large stream that keeps growing."""
+"""How long a node with an empty store takes to catch up with a growing stream.
 
+This part fills an R3 stream in the `always` mode with `--gigabytes` of 1 KiB messages, from eight `nats bench` clients
+at full speed. The mean rate of that fill is the peak rate. It then replaces the store of a follower, and publishes at a
+third of the peak rate.
+
+The benchmark reports the time from the node's start until its replica is `Recovered`, and until it has also applied
+everything that its peers had committed 0.25 s earlier. It counts the snapshots that the replica received in the node's
+log. It fails after 30 minutes, or when less than 2 GB of disk is left.
+"""
+
+import argparse
 import json
 import re
 import shutil
@@ -9,10 +19,19 @@ from contextlib import suppress
 from typing import Any
 
 from failover_streams import create, gather_leaders
+from harness import (
+    positive,
+)
 from lib.cluster import Cluster
 from lib.waiting import expect, wait_until
 from publish_load import Load, publishing, stream_state
+from report import (
+    Results,
+    number,
+    table,
+)
 
+OPTIONS = {"size": 1024, "keep_logs": False}
 STREAM = "BIG"
 POLL_SECONDS = 0.25
 PATIENCE_SECONDS = 1800
@@ -98,9 +117,17 @@ def catch_up(cluster: Cluster, gigabytes: float, size: int) -> None:
         recovered, current = rejoin(cluster, node, load)
         rate = (stream_state(cluster, leader, STREAM)["last_seq"] - before["last_seq"]) / (time.monotonic() - began)
     received, failed = snapshots(cluster, node, offset)
-    print(
-        "\n| Stored, GB | Peak msg/s | msg/s meanwhile | Client failures | `Recovered`, s | And not behind, s", end=""
-    )
-    print(" | Snapshots received | Failed transfers |\n|--:|--:|--:|--:|--:|--:|--:|--:|")
-    print(f"| {before['bytes'] / 1e9:.2f} | {peak:,.0f} | {rate:,.0f} | {load.failures}", end="")
-    print(f" | {recovered:.1f} | {current:.1f} | {received} | {failed} |")
+    figures = {"Stored, GB": before["bytes"] / 1e9, "Peak msg/s": peak, "msg/s meanwhile": rate}
+    figures |= {"Client failures": load.failures, "`Recovered`, s": recovered, "And not behind, s": current}
+    figures |= {"Snapshots received": received, "Failed transfers": failed}
+    print(table(list(figures), [list(map(number, figures.values()))], 0))
+
+
+def arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--gigabytes", type=positive(float), default=10, help="size of the stream (default: 10)")
+
+
+def run(args: argparse.Namespace, results: Results) -> None:
+    with Cluster("headwater", args.binaries["headwater"], 3, args.directory / "nodes") as cluster:
+        cluster.wait_ready()
+        catch_up(cluster, args.gigabytes, args.size)

@@ -1,14 +1,28 @@
-"""Checks that a saturating load causes no election, which is the risk of detecting failures quickly."""
+"""Checks that a saturating load causes no election.
 
+This part checks that Headwater does not mistake a busy leader for a failed one. For `--minutes`, eight asynchronous
+`nats bench` clients publish 128 B messages at full speed to the leader of an R3 stream in the `always` mode, with a
+`max_bytes` of 1 GiB. The benchmark reports the throughput, and by how much the Raft terms of the stream and the catalog
+rose in `GET /v1/recovery`. It fails if either rose.
+"""
+
+import argparse
 import json
 import time
 from collections import Counter
 
 from failover_streams import create, gather_leaders
+from harness import (
+    positive,
+)
 from lib.cluster import Cluster
 from lib.waiting import expect
 from publish_load import publishing, stream_state
+from report import (
+    Results,
+)
 
+OPTIONS = {"size": 128, "keep_logs": False}
 STREAM = "SATURATED"
 MAX_BYTES = 1 << 30
 
@@ -42,3 +56,13 @@ def saturate(cluster: Cluster, minutes: float, size: int) -> bool:
     print(f"| {minutes:g} | {size} | {messages / elapsed:,.0f} | {load.failures}", end="")
     print(f" | {elections[STREAM]} | {elections['']} |")
     return not elections
+
+
+def arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--minutes", type=positive(float), default=10, help="length of the load (default: 10)")
+
+
+def run(args: argparse.Namespace, results: Results) -> None:
+    with Cluster("headwater", args.binaries["headwater"], 3, args.directory / "nodes") as cluster:
+        cluster.wait_ready()
+        expect(saturate(cluster, args.minutes, args.size), "there was an election")

@@ -1,28 +1,46 @@
-#!/usr/bin/env python3
-"""Compares filters, consumers, key-value and object stores with nats-server, and prints Markdown tables.
+"""Filters, consumers, key-value and object stores, beside nats-server.
 
-Each scenario runs on fresh servers, under the Go client in load/. Headwater is HEADWATER_BIN or the `lto` build.
-docs/benchmarks.md describes the method.
+The client uses nats.go and connects to the stream's leader. Each scenario gets fresh servers, one node for R1 and three
+for R3, in the `interval` mode. `--replicas` and `--mode` change that. Both servers receive the same seeded random
+bytes, different for every message, and 128 B long unless stated. Pipelined publishing keeps 2,000 messages in flight.
+
+- `subjects` (R1): A million subjects with one message each. Creating a consumer and fetching up to 20,000 messages in
+  batches of 500: without a filter, and with filters that match all, a tenth or 500 of them. Five runs, so the medians
+  are for a warm cache. Checked: Pending count, and each message's subject.
+- `idle` (R1): Single and pipelined publishes, before and after adding 3,000 consumers whose pull requests wait on other
+  literal and wildcard subjects. Five runs. Checked: Message count; every request is served afterwards.
+- `overwrite` (R3): Random puts to a bucket of 100,000 keys of 256 B, single and pipelined. Three runs. Checked: Message
+  count and last sequence.
+- `keys` (R1): Listing a million keys. Three runs. Checked: Every key, in order.
+- `push` (R3): Delivering 200,000 stored messages to a durable push consumer that acknowledges each, and to an ordered
+  one. Three runs. Checked: Every sequence, in order; no pending acknowledgements.
+- `workqueue` (R3): Pulling and acknowledging 200,000 jobs until the stream is empty. Checked: Every sequence, in order.
+- `streams` (R1): Creating the first and the last hundred of 1,000 streams. Checked: Stream count.
+- `publish` (R3): Publishes to 1,000 subjects: 128 B one at a time, and 128 B, 1 KiB and 16 KiB pipelined. Three runs.
+  Checked: Message count.
+- `object` (R3): Putting and getting a 1 GiB object, with at most 64 MiB in flight. An operation is one chunk of 128
+  KiB. Checked: Size and SHA-256.
+
+These columns need an explanation:
+
+- Server CPU: User and system time of all nodes during the step. Work deferred until after the step is not included.
+- Client CPU: Where this approaches the wall time, the client limits the step, and server CPU is the better comparison.
+- Bytes read: `rchar` of all nodes, which includes reads from the page cache. For nats-server it also includes socket
+  reads.
+- Peak MiB: The highest resident size of any one node during the step.
+- Resident bytes added per message: Growth while a million messages are published: first to one subject, which fills the
+  server's fixed buffers, and then to distinct subjects in a second stream. The second figure is the memory per subject.
+  nats-server's varies with garbage collection.
+
+nats-server elects a separate leader for each replicated consumer, so its R3 deliveries may cross one more connection
+than Headwater's.
 """
 
 import argparse
-import json
-import os
-import subprocess
-import sys
-import tempfile
-import time
-from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
-from pathlib import Path
 
-import bench
-from feature_report import Results, Sample, Steps, tables
-from lib.cluster import Cluster
-from lib.programs import find_headwater, find_nats_cli, find_nats_server, go
-from tls_cluster import TlsCluster
+from harness import BOTH, run_client, scenario_servers
+from report import THROUGHPUT, Results, Sides, compared, each, median, table
 
-HERE = Path(__file__).resolve().parent
 # Each scenario's number of nodes, which is also its streams' number of replicas.
 SCENARIOS = {
     "subjects": 1,
@@ -37,174 +55,52 @@ SCENARIOS = {
 }
 
 
-def cpu_seconds(pid: int) -> float:
-    """Reads the clock that clock_getcpuclockid(3) names, because /proc counts in steps of 10 ms."""
-    return time.clock_gettime(~pid << 3 | 2)
+# The other steps with the same text before the comma are compared with these.
+BASELINES = (
+    "fetch, no filter",
+    "fetch one batch, no filter",
+    "single publish, no consumers",
+    "pipelined publish, no consumers",
+    "create streams, first tenth",
+)
+# What docs/benchmarks.md shows.
+DOCUMENTED = ("create streams, last", "fetch one batch,")
+OPTIONS = {"only": SCENARIOS, "servers": BOTH, "mode": "interval", "scale": 1.0, "replicas": None}
 
 
-def proc_field(pid: int, file: str, name: str) -> int:
-    lines = Path(f"/proc/{pid}/{file}").read_text().splitlines()
-    return next(int(line.split()[1]) for line in lines if line.startswith(f"{name}:"))
-
-
-class Meter:
-    """What the servers and the client use from now on."""
-
-    def __init__(self, servers: list[int], client: int) -> None:
-        self.servers, self.client = servers, client
-        for pid in servers:
-            Path(f"/proc/{pid}/clear_refs").write_text("5")  # Resets VmHWM.
-        self.start = self.totals()
-
-    def totals(self) -> tuple[float, ...]:
-        return (
-            sum(map(cpu_seconds, self.servers)),
-            cpu_seconds(self.client),
-            sum(proc_field(pid, "io", "rchar") for pid in self.servers),
-            sum(proc_field(pid, "status", "VmRSS") for pid in self.servers) * 1024 / len(self.servers),
-        )
-
-    def sample(self, operations: int, seconds: float, p50_ms: float, p99_ms: float) -> Sample:
-        used = [(now - start) / operations for now, start in zip(self.totals(), self.start, strict=True)]
-        cpu, client_cpu, read, growth = used
-        peak = max(proc_field(pid, "status", "VmHWM") for pid in self.servers) / 1024
-        times = (seconds / operations * 1e6, cpu * 1e6, client_cpu * 1e6)
-        return Sample(len(self.servers), operations, *times, read, growth, peak, p50_ms, p99_ms)
-
-
-def build_client(directory: Path) -> Path:
-    go(HERE / "load", "build", "-o", directory / "load")
-    return directory / "load"
-
-
-def evict_from_page_cache(directory: Path) -> None:
-    for path in directory.rglob("*"):
-        with suppress(FileNotFoundError, IsADirectoryError), path.open("rb") as file:
-            os.fdatasync(file)
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-
-
-def measure_steps(
-    command: list[str], cluster: Cluster, on_start: Callable[[], None] = lambda: None
-) -> Generator[tuple[str, Sample]]:
-    """Yields each step's sample while the client waits. Raises CalledProcessError if the client fails."""
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
-        assert client.stdin and client.stdout
-        meter = None
-        for line in map(json.loads, client.stdout):
-            step = line.pop("step")
-            if meter:
-                yield step, meter.sample(**line)
-            else:
-                if step.startswith("cold "):
-                    evict_from_page_cache(cluster.directory)
-                on_start()
-            meter = None if meter else Meter(cluster.pids, client.pid)
-            print(file=client.stdin, flush=True)
-    if client.returncode:
-        raise subprocess.CalledProcessError(client.returncode, command)
-
-
-def run_client(command: list[str], cluster: Cluster) -> Steps | None:
-    """Returns the samples of each step, or None if the client failed."""
-    steps: Steps = {}
-    try:
-        for step, sample in measure_steps(command, cluster):
-            steps.setdefault(step, []).append(sample)
-    except subprocess.CalledProcessError:
-        print(*map(cluster.log_tail, range(len(cluster.ports))), sep="\n", file=sys.stderr)
-        return None
-    return steps
-
-
-@contextmanager
-def scenario_servers(
-    args: argparse.Namespace,
-    client: Path,
-    nodes: int,
-    server: str,
-    binary: str,
-    uses_tls: bool = False,
-    flags: Sequence[str] = (),
-    prepare: Callable[[Cluster], AbstractContextManager[object]] = nullcontext,
-) -> Iterator[tuple[Cluster, list[str]]]:
-    """Starts fresh servers. Yields them and the client's command line, which lacks only the scenario."""
-    # nats-server stores this metadata without acting on it.
-    metadata = {"headwater.sync_mode": args.mode}
-    if args.mode == "interval":
-        metadata["headwater.sync_interval"] = "2m"
-    metadata = getattr(args, "metadata", metadata)
-    cluster_type = TlsCluster if uses_tls else Cluster
-    with tempfile.TemporaryDirectory(dir=client.parent) as directory, ExitStack() as running:
-        cluster = cluster_type(server, binary, nodes, directory, sync_always=args.mode == "always")
-        cluster.flags = [list(flags)] * nodes
-        running.enter_context(prepare(cluster))
-        running.enter_context(cluster).wait_ready()
-        if nodes > 1:
-            time.sleep(2)  # nats-server redials its routes after a second, and drops requests until then.
-        options = ["-servers", cluster.urls, "-scale", str(args.scale), "-metadata", json.dumps(metadata)]
-        if isinstance(cluster, TlsCluster):
-            options += ["-ca", str(cluster.certificate)]
-        yield cluster, [str(client), *options]
-        cluster.check_alive()
-
-
-def run_scenario(args: argparse.Namespace, client: Path, scenario: str, server: str, binary: str) -> Steps | None:
+def measure(args: argparse.Namespace, results: Results, scenario: str, server: str) -> None:
     nodes = args.replicas or SCENARIOS[scenario]
-    with scenario_servers(args, client, nodes, server, binary) as (cluster, command):
-        return run_client([*command, scenario], cluster)
+    with scenario_servers(args, server, nodes, args.mode) as (cluster, command):
+        run_client([*command, scenario], cluster, results, server, lambda step: ("features", step, f"R{nodes}"))
 
 
-def find_binaries(only: str | None) -> dict[str, str]:
-    servers = [only] if only else bench.FAMILIES
-    return {s: find_headwater(("lto",)) if s == "headwater" else find_nats_server() for s in servers}
+def run(args: argparse.Namespace, results: Results) -> None:
+    for n, scenario in enumerate(args.only):
+        for server in list(args.binaries)[:: -1 if n % 2 else 1]:
+            measure(args, results, scenario, server)
 
 
-def describe(binaries: dict[str, str]) -> list[str]:
-    """The date, the machine and the servers' versions, as a Markdown list."""
-    lines = bench.describe(binaries, find_nats_cli(), False, 1)
-    return [f"- {line}" for line in lines if line.startswith(("date", "machine", *binaries))]
+def relative(sides: Sides, plain: Sides, name: str) -> str:
+    """Each server's figure, divided by its own in the plain step."""
+    return " / ".join(
+        f"{median(runs, name) / median(plain[side], name):.2f}" if runs else "-" for side, runs in sides.items()
+    )
 
 
-def scale_factor(text: str) -> float:
-    if not 0 < float(text) <= 100:
-        raise argparse.ArgumentTypeError("must be above 0 and at most 100")
-    return float(text)
-
-
-def parse_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", choices=SCENARIOS, action="extend", nargs="+", help="only these scenarios")
-    parser.add_argument("--server", choices=bench.FAMILIES, help="only this server")
-    parser.add_argument("--scale", type=scale_factor, default=1.0, help="factor for every count, such as 0.01")
-    parser.add_argument("--mode", choices=bench.MODES, default="interval", help="durability of both servers")
-    parser.add_argument("--replicas", type=int, choices=(1, 3), help="instead of each scenario's own number")
-    return parser.parse_args()
-
-
-def main() -> int:
-    args = parse_arguments()
-    binaries = find_binaries(args.server)
-    servers, environment = list(binaries), describe(binaries)
-    results: Results = {server: {} for server in servers}
-    failed = []
-    with tempfile.TemporaryDirectory(prefix="headwater-bench-") as directory:
-        client = build_client(Path(directory))
-        bench.touch_memory(min(int(8 * args.scale), bench.available_gigabytes() // 3))
-        for n, scenario in enumerate(args.only or SCENARIOS):
-            for server in servers[::-1] if n % 2 else servers:
-                started = time.monotonic()
-                if steps := run_scenario(args, client, scenario, server, binaries[server]):
-                    results[server] |= steps
-                else:
-                    failed.append(f"{scenario} on {server}")
-                print(f"{scenario} on {server}: {time.monotonic() - started:.0f} s", file=sys.stderr)
-    print(*environment, f"- mode: {args.mode}, scale: {args.scale:g}", sep="\n")
-    print(f"\n{tables(results)}")
-    if failed:
-        print(f"FAILED: {', '.join(failed)}", file=sys.stderr)
-    return 1 if failed else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+def tables(results: Results) -> dict[str, str]:
+    rows, labels = results.rows("features"), ["Step", "Streams"]
+    costs = {"Client CPU µs": each("client_cpu_us"), "Bytes read": each("read_bytes"), "Peak MiB": each("peak_mib")}
+    relatives = [
+        [step, plain.split(", ")[1], *(relative(sides, rows[plain, nodes], name) for name in ("wall_us", "cpu_us"))]
+        for (step, nodes), sides in rows.items()
+        for plain in BASELINES
+        if step != plain and step.split(", ")[0] == plain.split(", ")[0]
+    ]
+    filling = {row: sides for row, sides in rows.items() if row[0].startswith("publish to ")}
+    shown = {row[:1]: sides for row, sides in rows.items() if row[0].startswith(DOCUMENTED)}
+    return {
+        "features": compared(shown, labels[:1], THROUGHPUT),
+        "all-features": compared(rows, labels, {"Operations": each("operations")} | THROUGHPUT | costs),
+        "relative": table(["Step", "Relative to", "Wall time", "CPU"], relatives, 2) if relatives else "",
+        "growth": compared(filling, labels, {"Resident bytes added per message": each("growth_bytes")}),
+    }

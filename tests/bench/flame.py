@@ -1,30 +1,26 @@
-#!/usr/bin/env python3
-"""Where the nodes' time goes during one row of the bench, as flame graphs: one for the leader, one for a follower.
+"""Flame graphs of the leader and a follower during a `cli` row.
 
-    flame.py [--rows SUBSTRING] [--headwater BINARY] [--out DIR]
-
-Needs perf (Debian's linux-perf) and the right to use it. Each box is a function, as wide as its part of the node's time, on
-what it was called from; the lowest are the node's threads. Grey is the kernel, blue the Raft library. Plumbing of the
-runtime between them is left out.
+Needs perf (Debian's linux-perf) and the right to use it. Each box is a function, as wide as its part of the node's
+time, on what it was called from; the lowest are the node's threads. Grey is the kernel, blue the Raft library. Plumbing
+of the runtime between them is left out.
 """
 
-import argparse
 import html
 import re
 import shutil
 import signal
 import subprocess
 import sys
-import tempfile
 import time
 from collections import Counter
 from pathlib import Path
 
 import bench
-from lib.cluster import Cluster
+from harness import fresh_nodes
 from lib.connection import stream_leader
-from lib.programs import find_headwater, find_nats_cli
+from lib.programs import find_nats_cli
 
+OPTIONS = {}
 # Between the functions that say something.
 PLUMBING = re.compile(
     r"^(<?(core|std|alloc|tokio::(runtime|task|macros|util|future)|openraft_rt|futures_util|futures_core|tracing|mimalloc)\b|"
@@ -113,12 +109,10 @@ def draw(counts, title):
     return "\n".join([*out, "</svg>"]) + "\n"
 
 
-def record(binary, row, directory):
+def record(args, row):
     """Runs the row once and returns what `perf` saw of the leader and of one follower."""
-    cluster = Cluster("headwater", binary, 3, directory, sync_always=row.mode == "always")
-    nats, data = find_nats_cli(), str(directory / "perf.data")
-    with cluster:
-        cluster.wait_ready()
+    nats, data = find_nats_cli(), str(args.directory / "perf.data")
+    with fresh_nodes(args, "headwater", 3, row.mode) as cluster:
         warm = bench.Row(row.mode, "async", 8, 128, 0, 0)
         bench.create_streams(cluster, row.mode, [warm, row])
         bench.measure(cluster, nats, warm, 20_000)
@@ -139,30 +133,20 @@ def record(binary, row, directory):
         return {"leader": samples(data, pids[leader]), "follower": samples(data, pids[(leader + 1) % 3])}
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+def arguments(parser):
     parser.add_argument("--rows", default="interval, async, 8 clients, 128", help="rows whose name contains this")
-    parser.add_argument("--headwater", help="the binary; otherwise HEADWATER_BIN or target/lto/headwater")
-    parser.add_argument("--out", type=Path, default=Path("target/flame"), help="folder for the files")
-    args = parser.parse_args()
+    parser.add_argument("--out", type=Path, default=Path("target/flame"), help="directory for the files")
+
+
+def run(args, _):
     rows = [row for row in bench.ROWS if args.rows in row.name and row.kind not in bench.READS]
     if not rows:
         sys.exit(f"no row's name contains {args.rows!r}: {'; '.join(row.name for row in bench.ROWS)}")
     if not shutil.which("perf"):
         sys.exit("perf is missing: install linux-perf")
-    binary = args.headwater or find_headwater(("lto",))
     args.out.mkdir(parents=True, exist_ok=True)
     for row in rows:
-        directory = Path(tempfile.mkdtemp(prefix="headwater-flame-"))
-        try:
-            seen = record(binary, row, directory)
-        finally:
-            shutil.rmtree(directory, ignore_errors=True)
-        for role, counts in seen.items():
+        for role, counts in record(args, row).items():
             file = args.out / f"{re.sub('[^a-z0-9]+', '-', row.name.lower())}-{role}.svg"
             file.write_text(draw(counts, f"{row.name}: the {role}'s time, {sum(counts.values())} samples"), encoding="utf-8")
             print(file)
-
-
-if __name__ == "__main__":
-    main()

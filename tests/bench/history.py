@@ -1,7 +1,13 @@
-#!/usr/bin/env python3
-"""Measures restart time, memory and filtered reads of one R1 stream as its history grows.
+"""Restart time, memory and filtered reads of one stream as its history grows.
 
-Headwater is HEADWATER_BIN or the `lto` build. docs/benchmarks.md describes the method.
+This part grows one R1 stream in `interval` to 5 and then 50 GB. Its messages have 1 KiB and go to 1,000 subjects in
+turn, and one in a hundred is published singly. A restart begins with the store evicted from the page cache, and ends
+when the first and the last message have been read and another is acknowledged. The run fails if Headwater's restart
+time or memory more than doubles.
+
+Restart times are medians of five. Each filtered read starts with a cold page cache too, and a consumer's time includes
+creating it. Random gets slow down with the history, because fewer of them find their block's index in the cache.
+Streams that keep their whole index take longer to open as they grow. nats-server stops at the first size.
 """
 
 import argparse
@@ -9,32 +15,20 @@ import json
 import signal
 import statistics
 import subprocess
-import sys
-import tempfile
 import time
-from collections.abc import Iterator
 from pathlib import Path
-from typing import NamedTuple
 
-import bench
 import payload
-from features import build_client, evict_from_page_cache, find_binaries, measure_steps, proc_field
+from harness import BOTH, build, evict_from_page_cache, fresh_nodes, metadata, positive, proc_field, run_client
 from lib.cluster import Cluster
 from lib.connection import Conn, js_api
 from lib.waiting import expect, wait_until
+from report import THROUGHPUT, Figures, Results, compared, each
 
 RESTARTS = 5
 # How many times as much the largest history may cost Headwater as the smallest.
 GROWTH_MAX = 2
-# nats-server stores this metadata without acting on it.
-METADATA = {"headwater.sync_mode": "interval", "headwater.sync_interval": "2m"}
-
-
-class Costs(NamedTuple):
-    running_mib: float
-    stopped_ms: float
-    killed_ms: float
-    restarted_mib: float
+OPTIONS = {"servers": BOTH}
 
 
 def resident_mib(cluster: Cluster) -> float:
@@ -65,56 +59,39 @@ def restart_ms(cluster: Cluster, how: signal.Signals) -> float:
     return (time.monotonic() - started) * 1000
 
 
-def measure(cluster: Cluster, client: Path, gigabytes: list[float]) -> Iterator[tuple[float, Costs, dict[str, str]]]:
-    """For each size: what it costs, and the time and CPU of each read."""
-    command = [str(client), "-servers", cluster.urls, "-metadata", json.dumps(METADATA)]
-    for size in gigabytes:
-        subprocess.run([*command, "-scale", str(size), "grow-history"], check=True)
-        time.sleep(15)  # Both servers release idle caches.
-        running = resident_mib(cluster)
-        stopped = statistics.median(restart_ms(cluster, signal.SIGTERM) for _ in range(RESTARTS))
-        killed = statistics.median(restart_ms(cluster, signal.SIGKILL) for _ in range(RESTARTS))
-        costs = Costs(running, stopped, killed, resident_mib(cluster))
-        reads = {
-            f"{step} ({sample.operations:,})": f"{sample.wall_us:,.0f} | {sample.cpu_us:,.0f} | {sample.peak_mib:,.0f}"
-            for step, sample in measure_steps([*command, "read-history"], cluster)
-        }
-        yield size, costs, reads
+def measure(cluster: Cluster, client: Path, size: float, results: Results) -> Figures:
+    command = [str(client), "-servers", cluster.urls, "-metadata", json.dumps(metadata("interval"))]
+    subprocess.run([*command, "-scale", str(size), "grow-history"], check=True)
+    time.sleep(15)  # Both servers release idle caches.
+    costs = {"Running, MiB": resident_mib(cluster)}
+    for how in (signal.SIGTERM, signal.SIGKILL):
+        costs[f"After {how.name}, ms"] = statistics.median(restart_ms(cluster, how) for _ in range(RESTARTS))
+    costs["Restarted, MiB"] = resident_mib(cluster)
+    results.add(("history", f"{size:g}"), cluster.kind, **costs)
+    run_client([*command, "read-history"], cluster, results, cluster.kind, lambda step: ("reads", step, f"{size:g}"))
+    return costs
 
 
 def sizes(text: str) -> list[float]:
-    return sorted(map(float, text.split(",")))
+    return sorted(map(positive(float), text.split(",")))
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--gigabytes", type=sizes, default="5,50", help="millions of 1 KiB messages, such as 5,50")
-    parser.add_argument(
-        "--server", choices=bench.FAMILIES, help="only this server; nats-server stops at the first size"
-    )
-    args = parser.parse_args()
-    print("| Server | GB | Running, MiB | After SIGTERM, ms | After SIGKILL, ms | Restarted, MiB |")
-    print("|---|--:|--:|--:|--:|--:|")
-    read_rows, ours = [], []
-    with tempfile.TemporaryDirectory(prefix="headwater-bench-") as directory:
-        client = build_client(Path(directory))
-        for server, binary in find_binaries(args.server).items():
+def arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--gigabytes", type=sizes, default="5,50", help="millions of 1 KiB messages (default: 5,50)")
+
+
+def run(args: argparse.Namespace, results: Results) -> None:
+    for server in args.binaries:
+        with fresh_nodes(args, server, 1, "interval") as cluster:
             gigabytes = args.gigabytes if server == "headwater" else args.gigabytes[:1]
-            with tempfile.TemporaryDirectory(dir=directory) as home, Cluster(server, binary, 1, home) as cluster:
-                cluster.wait_ready()
-                for size, costs, reads in measure(cluster, client, gigabytes):
-                    print(f"| {server} | {size:g} | {' | '.join(f'{cost:,.0f}' for cost in costs)} |", flush=True)
-                    read_rows += [f"| {step} | {server} | {size:g} | {cells} |" for step, cells in reads.items()]
-                    ours += [costs] if server == "headwater" else []
-    print(
-        "\n| Read (messages) | Server | GB | µs per message | Server CPU, µs | Peak, MiB |\n|---|---|--:|--:|--:|--:|"
-    )
-    print(*sorted(read_rows), sep="\n")
-    grown = [name for nth, name in enumerate(Costs._fields) if ours and ours[-1][nth] > GROWTH_MAX * ours[0][nth]]
-    if grown:
-        print(f"More than {GROWTH_MAX} times as much at the largest size: {', '.join(grown)}", file=sys.stderr)
-    return 1 if grown else 0
+            costs = [measure(cluster, build(args), size, results) for size in gigabytes]
+        grown = [name for name, first in costs[0].items() if costs[-1][name] > GROWTH_MAX * first]
+        results.failures += [f"{name}: more than {GROWTH_MAX} times as much at the largest size" for name in grown]
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def tables(results: Results) -> dict[str, str]:
+    costs = {name: each(name) for row, _, figures in results.runs if row[0] == "history" for name in figures}
+    return {
+        "history": compared(results.rows("history"), ["GB"], costs),
+        "reads": compared(results.rows("reads"), ["Read", "GB"], THROUGHPUT | {"Peak MiB": each("peak_mib")}),
+    }

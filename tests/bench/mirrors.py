@@ -1,24 +1,21 @@
-#!/usr/bin/env python3
-"""Measures how fast a new mirror or source catches up, beside nats-server. Prints a Markdown table.
+"""How fast a new mirror or source catches up, beside nats-server.
 
-Headwater is HEADWATER_BIN or the `lto` build. docs/benchmarks.md describes the method.
+Both streams are R3 in the same cluster, and the time runs from the first copied message.
 """
 
 import argparse
 import contextlib
 import random
-import statistics
 import sys
-import tempfile
 import time
 from typing import Any, NamedTuple
 
-import bench
-from feature_report import table
-from features import describe, find_binaries, scale_factor
+from harness import BOTH, fresh_nodes, metadata, turns
 from lib.cluster import Cluster
 from lib.connection import Conn, js_api
+from report import THROUGHPUT, Results, compared
 
+OPTIONS = {"servers": BOTH, "mode": "interval", "rounds": 3, "scale": 1.0}
 WINDOW = 500
 TIMEOUT = 300
 
@@ -63,8 +60,7 @@ def fill(port: int, workload: Workload, scale: float) -> None:
 def catch_up(cluster: Cluster, workload: Workload, mode: str, scale: float) -> tuple[float, float]:
     """Messages per second and CPU microseconds per message, from the first copied message on."""
     port = cluster.client_ports[0]
-    metadata = {"headwater.sync_mode": mode} | ({"headwater.sync_interval": "2m"} if mode == "interval" else {})
-    common = {"num_replicas": 3, "max_msgs_per_subject": workload.history, "metadata": metadata}
+    common = {"num_replicas": 3, "max_msgs_per_subject": workload.history, "metadata": metadata(mode)}
     api(port, "STREAM.CREATE.O", {"name": "O", "subjects": ["o.*"], **common})
     fill(port, workload, scale)
     total = api(port, "STREAM.INFO.O")["state"]["messages"]
@@ -81,32 +77,12 @@ def catch_up(cluster: Cluster, workload: Workload, mode: str, scale: float) -> t
     return total / (time.monotonic() - started), (cluster.usage()[0] - cpu) / total * 1e6
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--mode", choices=bench.MODES, default="interval", help="durability (default: interval)")
-    parser.add_argument("--rounds", type=int, default=3, help="runs of each workload (default: 3)")
-    parser.add_argument("--scale", type=scale_factor, default=1.0, help="factor for every count")
-    args = parser.parse_args()
-    binaries, rows = find_binaries(None), []
-    environment = describe(binaries)
-    bench.touch_memory(min(int(4 * args.scale), bench.available_gigabytes() // 3))
-    for name, workload in WORKLOADS.items():
-        runs: dict[str, list[tuple[float, float]]] = {"nats-server": [], "headwater": []}
-        for number in range(args.rounds):
-            for kind in sorted(runs, reverse=number % 2 == 0):
-                with (
-                    tempfile.TemporaryDirectory(prefix="headwater-bench-") as directory,
-                    Cluster(kind, binaries[kind], 3, directory, args.mode == "always") as cluster,
-                ):
-                    cluster.wait_ready()
-                    runs[kind].append(catch_up(cluster, workload, args.mode, args.scale))
-        rates, cpus = ([statistics.median(run[at] for run in each) for each in runs.values()] for at in (0, 1))
-        rate, cpu = f"{rates[0]:,.0f} / {rates[1]:,.0f}", f"{cpus[0]:.1f} / {cpus[1]:.1f}"
-        rows.append([name, rate, f"{rates[1] / rates[0]:.2f}", cpu])
-    print(*environment, "", "Cells show nats-server / headwater.", "", sep="\n")
-    print(table(["Workload", "Per second", "Ratio", "CPU µs"], rows))
-    return 0
+def run(args: argparse.Namespace, results: Results) -> None:
+    for name, server in turns(args.rounds, WORKLOADS, args.binaries):
+        with fresh_nodes(args, server, 3, args.mode) as cluster:
+            rate, cpu_us = catch_up(cluster, WORKLOADS[name], args.mode, args.scale)
+        results.add(("mirrors", name), server, rate=rate, cpu_us=cpu_us)
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def tables(results: Results) -> dict[str, str]:
+    return {"mirrors": compared(results.rows("mirrors"), ["Workload"], THROUGHPUT)}

@@ -1,14 +1,13 @@
-#!/usr/bin/env python3
-"""Measures copying a stream out of nats-server: its own mirror over a leaf node, a remote mirror, and `migrate`.
+"""Copying a stream out of nats-server with its own mirror, a remote mirror and `migrate`.
 
-Prints a Markdown table. Headwater is HEADWATER_BIN or the `lto` build. docs/benchmarks.md describes the method.
+The target is a single node in the `interval` mode. nats-server's mirror reads another domain over a leaf node.
+`migrate` is timed as a whole, without a cut-over.
 """
 
 import argparse
 import contextlib
 import json
 import random
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -16,14 +15,14 @@ import time
 from pathlib import Path
 from typing import Any
 
-import bench
-from feature_report import table
-from features import describe, find_binaries, scale_factor
+from harness import BOTH, metadata, turns
 from lib.cluster import Cluster
 from lib.connection import Conn
 from lib.ports import free_port
 from mirrors import TIMEOUT, WINDOW, api
+from report import Results, compared, each, ratio
 
+OPTIONS = {"rounds": 3, "scale": 1.0}
 MESSAGES = 150_000
 SIZE = 256
 MESSAGE_ID = "Nats-Msg-Id: {0:022}\r\n"
@@ -33,7 +32,7 @@ HEADERS = {
     "four": MESSAGE_ID + "Content-Type: application/json\r\nTrace: {0:032x}\r\nTenant: shop\r\n",
 }
 # The flush policy that nats-server has by default.
-METADATA = {"headwater.sync_mode": "interval", "headwater.sync_interval": "2m"}
+METADATA = metadata("interval")
 COLUMNS = ["nats-server mirror", "Headwater mirror", "`migrate`"]
 
 
@@ -112,29 +111,23 @@ def measure(column: str, binaries: dict[str, str], hub: Cluster, leaf_port: int,
             return count / (migrate(hub, target, count) if column == "`migrate`" else mirror(target, count))
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=3, help="runs of each workload (default: 3)")
-    parser.add_argument("--scale", type=scale_factor, default=1.0, help="factor for the number of messages")
-    args = parser.parse_args()
-    binaries, rows = find_binaries(None), []
+def arguments(parser: argparse.ArgumentParser) -> None:
+    parser.set_defaults(servers=BOTH)
+
+
+def run(args: argparse.Namespace, results: Results) -> None:
     count = max(int(MESSAGES * args.scale) // WINDOW, 1) * WINDOW
-    bench.touch_memory(min(int(args.scale), bench.available_gigabytes() // 3))
-    for name, headers in HEADERS.items():
+    for n, (name, headers) in enumerate(HEADERS.items()):
         port = free_port()
-        with (
-            tempfile.TemporaryDirectory(prefix="headwater-bench-") as directory,
-            Domain(binaries["nats-server"], Path(directory, "hub"), f'listen: "127.0.0.1:{port}"') as hub,
-        ):
+        with Domain(
+            args.binaries["nats-server"], args.directory / str(n) / "hub", f'listen: "127.0.0.1:{port}"'
+        ) as hub:
             hub.wait_ready()
             fill(hub.client_ports[0], headers, count)
-            rounds = [[measure(column, binaries, hub, port, count) for column in COLUMNS] for _ in range(args.rounds)]
-        rates = [statistics.median(runs) for runs in zip(*rounds, strict=True)]
-        rows.append([name, *(f"{rate:,.0f}" for rate in rates), f"{rates[1] / rates[0]:.2f}"])
-    print(*describe(binaries), "", f"Messages per second, for {count:,} of {SIZE} bytes.", "", sep="\n")
-    print(table(["Headers", *COLUMNS, "Ratio of the mirrors"], rows))
-    return 0
+            for _, column in turns(args.rounds, [name], COLUMNS):
+                results.add(("remotes", name), column, rate=measure(column, args.binaries, hub, port, count))
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def tables(results: Results) -> dict[str, str]:
+    columns = {"Per second": each("rate", True), "Ratio of the mirrors": ratio}
+    return {"remotes": compared(results.rows("remotes"), ["Headers"], columns)}

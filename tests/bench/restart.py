@@ -1,52 +1,35 @@
-#!/usr/bin/env python3
-"""How long three nodes take to serve again, by how much is stored; and what a replica's catch-up costs in memory.
+"""How long three nodes take to serve again, by how much is stored.
 
-    restart.py [--headwater BINARY] [--gigabytes 1,4,10] [--size BYTES] [--dir FOLDER] [--no-catch-up]
-
-For each size: one stream with three replicas is filled up to it, then all nodes are stopped (SIGTERM) and started,
-and killed (SIGKILL) under load on many small streams, so that the log has many entries to replay, and started.
-"serving" is the time from the start of the processes until a publish is acknowledged and the first and the last
-message of the big stream can be read; "recovered" until every replica says so.
-At the last size one node's store is wiped, and what leader and newcomer need in memory meanwhile is measured.
-It needs three times the largest size on disk, and twice that for the newcomer's copy of a moment.
+For each size: one stream with three replicas is filled up to it, then all nodes are stopped (SIGTERM) and started, and
+killed (SIGKILL) under load on many small streams, so that the log has many entries to replay, and started. "serving" is
+the time from the start of the processes until a publish is acknowledged and the first and the last message of the big
+stream can be read; "recovered" until every replica says so. At the last size one node's store is wiped, and what leader
+and newcomer need in memory meanwhile is measured. It needs three times the largest size on disk, and twice that for the
+newcomer's copy of a moment. TMPDIR chooses the disk.
 """
 
-import argparse
 import json
 import re
 import shutil
 import signal
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 from functools import partial
 from pathlib import Path
 
 import payload
-from lib.cluster import Cluster
+from harness import create_stream, fresh_nodes, proc_field
 from lib.connection import js_api, request_json, stream_leader
-from lib.programs import find_headwater, find_nats_cli
-from bench import describe
+from lib.programs import find_nats_cli
 
+OPTIONS = {"size": 1024}
 BIG = "BIG"
 SMALL = [f"SMALL{n}" for n in range(8)]
 PATIENCE_S = 120
 # Entries of the small streams per kill: one client waits for each of its confirmations, so each publish is an entry of its own.
 ENTRIES = 100_000
-
-
-def create(cluster, name, replicas=3):
-    config = {"name": name, "subjects": [f"{name}.>"], "num_replicas": replicas, "storage": "file", "allow_direct": True}
-    deadline = time.monotonic() + 30
-    while True:
-        answer = js_api(cluster.client_ports[0], f"STREAM.CREATE.{name}", config)
-        if "error" not in answer:
-            return
-        if time.monotonic() > deadline:
-            sys.exit(f"{name} cannot be made: {answer}")
-        time.sleep(0.2)
 
 
 def bench(nats, cluster, size, *words):
@@ -73,10 +56,7 @@ def fill(cluster, nats, size, until_bytes):
 
 
 def memory(process, field):
-    for line in Path(f"/proc/{process.pid}/status").read_text().splitlines():
-        if line.startswith(field):
-            return int(line.split()[1]) / 1024
-    return 0.0
+    return proc_field(process.pid, "status", field) / 1024
 
 
 def phases(cluster, i):
@@ -172,46 +152,31 @@ def catch_up(cluster):
     )
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--headwater")
-    parser.add_argument("--gigabytes", default="1,4,10")
-    parser.add_argument("--size", type=int, default=1024, help="payload bytes of the big stream's messages")
-    parser.add_argument("--dir", type=Path)
-    parser.add_argument("--no-catch-up", action="store_true")
-    args = parser.parse_args()
-    binary, nats = args.headwater or find_headwater(("lto",)), find_nats_cli()
-    directory = Path(tempfile.mkdtemp(prefix="headwater-restart-", dir=args.dir))
-    print("\n".join(describe({"headwater": binary}, nats, False, 1, directory)[:-1]), flush=True)
-    try:
-        with Cluster("headwater", binary, 3, directory) as cluster:
-            cluster.wait_ready()
-            for name in [BIG, *SMALL]:
-                create(cluster, name)
-            print(f"{'GB':>5} {'messages':>11} {'stop':8} {'to replay':>9} {'serving s':>9} {'recovered s':>11} {'peak MiB':>8}", flush=True)
-            for gigabytes in args.gigabytes.split(","):
-                fill(cluster, nats, args.size, int(float(gigabytes) * 1e9))
-                for how in ("clean", "kill -9"):
-                    offsets = log_offsets(cluster)
-                    last = stored(cluster, BIG)["last_seq"]
-                    if how == "clean":
-                        for process in cluster.processes:
-                            process.send_signal(signal.SIGTERM)
-                        for i in range(3):
-                            cluster.kill(i, signal.SIGTERM)
-                    else:
-                        kill_under_load(cluster, nats)
-                    offsets = log_offsets(cluster)
-                    serving, recovered, peak = start_and_wait(cluster, last)
-                    entries = replayed(cluster, offsets)
-                    print(f"{gigabytes:>5} {last:11,} {how:8} {entries:9,} {serving:9.2f} {recovered:11.2f} {peak:8.0f}", flush=True)
-            if not args.no_catch_up:
-                catch_up(cluster)
-            for i in range(3):
-                cluster.kill(i, signal.SIGTERM)
-    finally:
-        shutil.rmtree(directory, ignore_errors=True)
+def arguments(parser):
+    parser.add_argument("--gigabytes", default="1,4,10", help="sizes of the big stream (default: 1,4,10)")
+    parser.add_argument("--no-catch-up", action="store_true", help="do not wipe a node at the end")
 
 
-if __name__ == "__main__":
-    main()
+def run(args, _):
+    nats = find_nats_cli()
+    with fresh_nodes(args, "headwater", 3, "always") as cluster:
+        for name in [BIG, *SMALL]:
+            create_stream(cluster, name, subjects=[f"{name}.>"], num_replicas=3, allow_direct=True)
+        print(f"{'GB':>5} {'messages':>11} {'stop':8} {'to replay':>9} {'serving s':>9} {'recovered s':>11} {'peak MiB':>8}", flush=True)
+        for gigabytes in args.gigabytes.split(","):
+            fill(cluster, nats, args.size, int(float(gigabytes) * 1e9))
+            for how in ("clean", "kill -9"):
+                last = stored(cluster, BIG)["last_seq"]
+                if how == "clean":
+                    for process in cluster.processes:
+                        process.send_signal(signal.SIGTERM)
+                    for i in range(3):
+                        cluster.kill(i, signal.SIGTERM)
+                else:
+                    kill_under_load(cluster, nats)
+                offsets = log_offsets(cluster)
+                serving, recovered, peak = start_and_wait(cluster, last)
+                entries = replayed(cluster, offsets)
+                print(f"{gigabytes:>5} {last:11,} {how:8} {entries:9,} {serving:9.2f} {recovered:11.2f} {peak:8.0f}", flush=True)
+        if not args.no_catch_up:
+            catch_up(cluster)

@@ -1,24 +1,26 @@
-#!/usr/bin/env python3
-"""Measures what `allowAsyncFlush` and `syncMode` gain, with several disks and distances. Prints a Markdown table.
+"""What `allowAsyncFlush` and `syncMode` gain, with several disks and distances.
 
-Headwater is HEADWATER_BIN or the `lto` build. docs/benchmarks.md describes the method.
+A throttled disk limits each node to 125 MiB/s and 3,000 writes a second, like a small cloud volume, and adds no latency
+below those limits. A stalling disk is an ext4 image that `fsfreeze` blocks for at least 0.2 s after every 0.8 s. Both
+need root. A relay on the same cores adds the round trip between nodes.
+
+`medium` and `single` are those of the part `apps`. In `thirty`, 30 clients publish one message at a time to 30 streams,
+which share the WAL's fsync. `ack` measures acknowledgements open-loop, and `ack-bursts` adds a burst to another stream
+once a second. In `batches`, each of ten producers sends 1,000 messages of 1,000 B to its own R1 stream and waits for
+all of them, and a latency is that of a batch.
 """
 
 import argparse
 import os
-import sys
-import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
-from pathlib import Path
 from typing import NamedTuple
 
 from conditions import far_apart, stalling_disk, stores
 from faults import enter_namespaces
-from feature_report import Sample, Steps, summarize, table
-from features import HERE, build_client, describe, find_binaries, run_client, scale_factor, scenario_servers
+from harness import build, run_client, scenario_servers, turns
 from lib.cluster import Cluster
-from lib.programs import go
+from report import Figures, Results, captioned, median, summary, table
 from slow_disk import throttled
 
 
@@ -53,90 +55,63 @@ ROWS = (
 WORKLOADS = tuple(dict.fromkeys(row.workload for row in ROWS))
 
 
-def metadata(mode: str, is_async: bool) -> dict[str, str]:
-    keys = {"headwater.sync_mode": mode, "headwater.allow_async_flush": str(is_async).lower()}
-    return keys | ({"headwater.sync_interval": "2m"} if mode == "interval" else {})
+OPTIONS = {"only": WORKLOADS, "rounds": 3, "scale": 1.0, "step": None}
 
 
-def settings_of(row: Row) -> list[Setting]:
-    """An R1 stream ignores `allowAsyncFlush`."""
-    return [(mode, is_async) for mode, is_async in SETTINGS if is_async or row.nodes > 1]
+def arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--disk", choices=DISKS, help="only this disk; all but the local one need root")
+    parser.add_argument("--round-trip", type=int, choices=(0, 1), help="only rows with these added milliseconds")
 
 
-def figure(row: Row, samples: list[Sample] | None) -> str:
-    if not samples:
-        return "n/a" if samples is None else "failed"
-    sample = summarize(samples)
-    rate = [] if row.workload in SCHEDULED else [f"{1e6 / sample.wall_us:,.0f}/s"]
-    latency = [f"{sample.p50_ms:.1f} / {sample.p99_ms:.1f} ms"] if sample.p99_ms else []
-    return ", ".join([*rate, *latency, f"{sample.cpu_us:,.1f} µs"])
-
-
-def measure(row: Row, setting: Setting, scale: float, client: Path, binary: str) -> Steps | None:
+def measure(args: argparse.Namespace, results: Results, row: Row, setting: Setting) -> None:
     @contextmanager
     def prepare(cluster: Cluster) -> Iterator[None]:
         with ExitStack() as conditions:
             for store in stores(cluster) if row.disk == "stalling" else []:
                 conditions.enter_context(stalling_disk(store))
             if row.round_trip_ms:
-                conditions.enter_context(far_apart(cluster, client.with_name("relay"), row.round_trip_ms))
+                conditions.enter_context(far_apart(cluster, build(args, "./relay"), row.round_trip_ms))
             yield
 
-    options = argparse.Namespace(mode=setting[0], scale=scale, metadata=metadata(*setting))
+    side = f"`{setting[0]}`" + ("" if setting[1] else ", no async flush")
+    disk = row.disk + (f", {row.round_trip_ms} ms apart" if row.round_trip_ms else "")
     with (
-        scenario_servers(options, client, row.nodes, "headwater", binary, prepare=prepare) as (cluster, command),
-        throttled(cluster.pids, client.parent) if row.disk == "throttled" else nullcontext(),
+        scenario_servers(args, "headwater", row.nodes, *setting, prepare=prepare) as (cluster, command),
+        throttled(cluster.pids, args.directory) if row.disk == "throttled" else nullcontext(),
     ):
-        return run_client([*command, row.workload], cluster)
+        kind = "scheduled" if row.workload in SCHEDULED else "saturating"
+        run_client([*command, row.workload], cluster, results, side, lambda step: (kind, step, disk))
 
 
-def parse_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", choices=WORKLOADS, action="extend", nargs="+", help="only these workloads")
-    parser.add_argument("--disk", choices=DISKS, help="only this disk; all but the local one need root")
-    parser.add_argument("--rounds", type=int, default=3, help="runs of each workload (default: 3)")
-    parser.add_argument("--scale", type=scale_factor, default=1.0, help="factor for every duration and count")
-    args = parser.parse_args()
-    if args.rounds < 1:
-        parser.error("--rounds must be at least 1")
-    if args.disk != "local" and os.geteuid() != 0:
-        parser.error("throttling or stalling the disk needs root; use --disk local without it")
-    args.rows = [row for row in ROWS if row.workload in (args.only or WORKLOADS) and args.disk in (None, row.disk)]
-    if not args.rows:
-        parser.error(f"none of these workloads runs on the {args.disk} disk")
-    return args
+def run(args: argparse.Namespace, results: Results) -> None:
+    rows = [row for row in ROWS if row.workload in args.only and args.disk in (None, row.disk)]
+    if not (rows := [row for row in rows if args.round_trip in (None, row.round_trip_ms)]):
+        args.error("none of these workloads runs under those conditions")
+    if any(row.disk != "local" for row in rows) and os.geteuid() != 0:
+        args.error("throttling or stalling the disk needs root; use --disk local without it")
+    for package in (".", "./relay"):
+        build(args, package)
+    if any(row.disk == "stalling" for row in rows):
+        enter_namespaces()
+    for row, setting in turns(args.rounds, rows, SETTINGS):
+        # An R1 stream ignores `allowAsyncFlush`.
+        if setting[1] or row.nodes > 1:
+            measure(args, results, row, setting)
 
 
-def main() -> int:
-    args = parse_arguments()
-    binaries = find_binaries("headwater")
-    environment = describe(binaries)
-    results: dict[Row, dict[Setting, list[Sample]]] = {row: {} for row in args.rows}
-    titles, has_failed = {name: name for name in WORKLOADS}, False
-    with tempfile.TemporaryDirectory(prefix="headwater-bench-") as directory:
-        client = build_client(Path(directory))
-        go(HERE / "load", "build", "-o", client.with_name("relay"), "./relay")
-        if any(row.disk == "stalling" for row in args.rows):
-            enter_namespaces()
-        for n, row in ((n, row) for n in range(args.rounds) for row in args.rows):
-            for setting in settings_of(row)[:: -1 if n % 2 else 1]:
-                print(f"round {n + 1}: {row}, {setting}", file=sys.stderr)
-                steps = measure(row, setting, args.scale, client, binaries["headwater"])
-                has_failed |= steps is None
-                samples = results[row].setdefault(setting, [])
-                for title, found in (steps or {}).items():
-                    titles[row.workload] = title
-                    samples += found
-    head = [f"`{mode}`" + ("" if is_async else ", no async flush") for mode, is_async in SETTINGS]
-    lines = [
-        [titles[row.workload], row.disk, str(row.round_trip_ms), *(figure(row, found.get(s)) for s in SETTINGS)]
-        for row, found in results.items()
-    ]
-    print(*environment, f"- rounds: {args.rounds}, scale: {args.scale:g}", sep="\n")
-    print("\nLatencies are p50 / p99. The last figure is the servers' CPU per message.\n")
-    print(table(["Workload", "Disk", "ms between nodes", *head], lines))
-    return int(has_failed)
+def cell(runs: list[Figures], has_rate: bool) -> str:
+    if not runs:
+        return "-"
+    rate, p50, p99 = (summary([run[name] for run in runs], name != "p50_ms") for name in ("rate", "p50_ms", "p99_ms"))
+    parts = [f"{rate} msg/s"] * has_rate + [f"{p50} / {p99} ms"] * bool(runs[0]["p99_ms"])
+    return f"{', '.join(parts)} ({median(runs, 'cpu_us'):,.0f})"
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def tables(results: Results) -> dict[str, str]:
+    blocks = {}
+    for kind in ("saturating", "scheduled"):
+        rows = results.rows(kind)
+        cells = [[*row, *(cell(runs, kind == "saturating") for runs in sides.values())] for row, sides in rows.items()]
+        text = table(["Workload", "Disk", *next(iter(rows.values()), {})], cells, 2)
+        blocks[f"settings-{kind}"] = captioned(rows, text, "CPU µs are in parentheses. ")
+    return blocks

@@ -1,31 +1,25 @@
-#!/usr/bin/env python3
-"""Measures nodes with 1, 2, 4 and 8 data threads under a cheap client, and prints a Markdown table.
+"""How the work of a node divides among its threads.
 
-Headwater is HEADWATER_BIN or the `lto` build. docs/benchmarks.md describes the method.
+In `cheap` and `cheap-large`, eight connections write prepared publishes of 128 B or 16 KiB to eight streams, so that
+the client takes little CPU. In `thirty`, 30 clients publish one message at a time. Shares are of the CPU time of all
+nodes together. Lock waits are the share of samples, taken every 5 ms, in which a data thread slept on a futex. With
+more threads than cores, link threads add CPU per message and cannot add throughput.
 """
 
 import argparse
 import os
 import statistics
-import sys
-import tempfile
 import threading
 from pathlib import Path
-from typing import NamedTuple
 
-from feature_report import Sample, summarize, table
-from features import build_client, describe, find_binaries, measure_steps, scale_factor, scenario_servers
+from harness import Sample, measure_steps, positive, scenario_servers, turns
+from report import Column, Figures, Results, Sides, compared, each, median
 
 SAMPLE_SECONDS = 0.005
 WORKLOADS = ("cheap", "cheap-large", "thirty")
 
 
-class Run(NamedTuple):
-    sample: Sample
-    # Of the nodes' CPU time, for each data thread and then each link thread. Those of the same name count together.
-    shares: list[float]
-    # Of a data thread's wall time.
-    lock_wait: float
+OPTIONS = {"mode": "interval", "rounds": 3, "scale": 1.0, "step": None, "replicas": 1}
 
 
 def cpu_ns(task: Path) -> int:
@@ -45,6 +39,7 @@ class ThreadWatch(threading.Thread):
         shards = [[Path(f"/proc/{pid}/task/{pid}"), *threads_of(pid, "shard-")] for pid in pids]
         self.shards = [task for tasks in shards for task in tasks]
         self.nodes = [[*tasks, *threads_of(pid, "link-")] for pid, tasks in zip(pids, shards, strict=True)]
+        self.names = [f"{'data' if n < len(shards[0]) else 'link'}-{n}" for n in range(len(self.nodes[0]))]
         self.before = self.used_ns()
         self.waits: list[bool] = []
         self.done = threading.Event()
@@ -57,65 +52,48 @@ class ThreadWatch(threading.Thread):
         while not self.done.wait(SAMPLE_SECONDS):
             self.waits += ["futex" in (task / "wchan").read_text() for task in self.shards]
 
-    def finish(self, sample: Sample) -> Run:
+    def finish(self, sample: Sample) -> Figures:
         self.done.set()
         self.join()
         total_ns = sample.cpu_us * sample.operations * 1000
-        shares = [(now - before) / total_ns for now, before in zip(self.used_ns(), self.before, strict=True)]
-        return Run(sample, shares, statistics.fmean(self.waits))
+        used = zip(self.names, self.used_ns(), self.before, strict=True)
+        shares = {name: 100 * (now - before) / total_ns for name, now, before in used}
+        return sample.figures() | shares | {"locked": 100 * statistics.fmean(self.waits)}
 
 
-def measure(args: argparse.Namespace, client: Path, binary: str, threads: int) -> Run:
+def arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--threads", type=positive(int), nargs="+", default=[1, 2, 4, 8], help="numbers to compare")
+    parser.add_argument("--workload", choices=WORKLOADS, default="cheap")
+
+
+def measure(args: argparse.Namespace, threads: int) -> Figures:
     os.environ["HEADWATER_THREADS"] = str(threads)
     watches: list[ThreadWatch] = []
-    with scenario_servers(args, client, args.nodes, "headwater", binary) as (cluster, command):
+    with scenario_servers(args, "headwater", args.replicas, args.mode) as (cluster, command):
         steps = measure_steps([*command, args.workload], cluster, lambda: watches.append(ThreadWatch(cluster.pids)))
-        [run] = [watches.pop().finish(sample) for _, sample in steps]
-    return run
+        [figures] = [watches.pop().finish(sample) for _, sample in steps]
+    return figures
 
 
-def row(threads: int, runs: list[Run], baseline: Sample) -> list[str]:
-    sample = summarize([run.sample for run in runs])
-    shares = [statistics.median(of_thread) for of_thread in zip(*(run.shares for run in runs), strict=True)]
-    return [
-        str(threads),
-        f"{1e6 / sample.wall_us:,.0f}",
-        f"{baseline.wall_us / sample.wall_us:.2f}",
-        f"{sample.cpu_us:.2f}",
-        f"{sample.client_cpu_us:.2f}",
-        *(" ".join(f"{100 * share:.0f}" for share in kind) for kind in (shares[:threads], shares[threads:])),
-        f"{100 * (1 - sum(shares)):.0f}",
-        f"{100 * statistics.median(run.lock_wait for run in runs):.1f}",
-    ]
+def run(args: argparse.Namespace, results: Results) -> None:
+    for _, threads in turns(args.rounds, [args.workload], args.threads):
+        results.add(("threads", str(threads)), "headwater", **measure(args, threads))
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--threads", type=int, nargs="+", default=[1, 2, 4, 8], help="compared with the first")
-    parser.add_argument("--nodes", type=int, choices=(1, 3), default=1, help="also the streams' number of replicas")
-    parser.add_argument("--workload", choices=WORKLOADS, default="cheap", help="128 B, 16 KiB, or single publishes")
-    parser.add_argument("--mode", choices=("interval", "always"), default="interval", help="durability")
-    parser.add_argument("--rounds", type=int, default=3, help="runs of each (default: 3)")
-    parser.add_argument("--scale", type=scale_factor, default=1.0, help="factor for every duration and count")
-    args = parser.parse_args()
-    if args.rounds < 1:
-        parser.error("--rounds must be at least 1")
-    binaries = find_binaries("headwater")
-    environment = describe(binaries)
-    results: dict[int, list[Run]] = {threads: [] for threads in args.threads}
-    with tempfile.TemporaryDirectory(prefix="headwater-bench-") as directory:
-        client = build_client(Path(directory))
-        for n in range(args.rounds):
-            for threads, runs in results.items():
-                print(f"round {n + 1}: {threads} threads", file=sys.stderr)
-                runs.append(measure(args, client, binaries["headwater"], threads))
-    baseline = summarize([run.sample for run in results[args.threads[0]]])
-    head = ["Threads", "Per second", "Ratio", "CPU µs", "Client CPU µs"]
-    head += ["% of CPU by shard", "% by link thread", "% in other threads", "% of time waiting for locks"]
-    print(*environment, f"- rounds: {args.rounds}, scale: {args.scale:g}, mode: {args.mode}", sep="\n")
-    print(f"\n{table(head, [row(threads, runs, baseline) for threads, runs in results.items()])}")
-    return 0
+def shares(prefix: str) -> Column:
+    def column(sides: Sides) -> str:
+        runs = sides["headwater"]
+        return " ".join(f"{median(runs, name):.0f}" for name in runs[0] if name.startswith(prefix)) or "-"
+
+    return column
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def tables(results: Results) -> dict[str, str]:
+    columns = {"Per second": each("rate", True), "CPU µs": each("cpu_us"), "% of CPU by data thread": shares("data-")}
+    details = {
+        "% by link thread": shares("link-"),
+        "% of time in locks": each("locked"),
+        "Client CPU µs": each("client_cpu_us"),
+    }
+    rows = results.rows("threads")
+    return {"threads": compared(rows, ["Threads"], columns), "thread-details": compared(rows, ["Threads"], details)}

@@ -1,28 +1,47 @@
-#!/usr/bin/env python3
-"""Measures how long `interval` acknowledgements wait while the device is slow. Needs root and strace.
+"""How long `interval` acknowledgements wait while the device is slow.
 
-Headwater is HEADWATER_BIN or the `lto` build. docs/benchmarks.md describes the method.
+This part measures the longest wait for an `interval` acknowledgement while `strace` adds 1.5 s to every fsync, or a
+cgroup limits writes to 64 KiB/s. It needs root. One client publishes 200 KiB messages one at a time, and another 128 B
+every 2 ms to a second stream. Both streams have a sync interval of 2 minutes, and get one message before the
+measurement. With an interval of under 3 s, such fsyncs would delay acknowledgements by seconds. cgroup v1 limits only
+the writes that a server waits for.
+
+nats-server has the same configuration with and without async flush. The longest wait varies between runs, most of all
+while a hypervisor withholds CPU time. An election needs several fsyncs, so on such disks a change of leader fails
+publishes for seconds.
+
+Messages that are not sideloaded fill WAL segments. A segment of 64 MiB takes three fsyncs to prepare and retire, which
+on such a device works out at 14 MB/s. Beyond that, all replicated streams of the node wait for the next segment.
+
+On a saturated device, an append can also wait while an fsync allocates the same file's space, or while preallocating a
+block takes longer than filling one. `perf trace --duration 50` shows such calls.
 """
 
 import argparse
+import itertools
 import json
 import math
 import subprocess
-import sys
-import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 from typing import NamedTuple
 
-import bench
 import payload
 from failover_publisher import Publisher
+from harness import (
+    BOTH,
+    create_stream,
+    fresh_nodes,
+    metadata,
+)
 from lib.cluster import Cluster
-from lib.connection import Conn, js_api
-from lib.programs import find_headwater, find_nats_server
-from lib.waiting import expect, wait_until
+from lib.connection import Conn
+from lib.waiting import wait_until
+from report import (
+    Results,
+)
 from slow_disk import throttled
 
 LARGE = payload.generate(200 << 10)
@@ -74,20 +93,7 @@ ROWS = {
     "fsync-r1": Row("Each fsync takes 1.5 s", slow_fsyncs, 1, 100, 2000),
     "fsync-flood": Row("Each fsync takes 1.5 s", slow_fsyncs, 3, 250, 3000),
 }
-
-
-def create(cluster: Cluster, name: str, row: Row) -> None:
-    # nats-server stores this metadata without acting on it.
-    metadata = {"headwater.sync_mode": "interval", "headwater.sync_interval": "2m"}
-    metadata["headwater.allow_async_flush"] = str(row.allows_async_flush).lower()
-    config = {"name": name, "subjects": [name], "num_replicas": row.replicas, "metadata": metadata}
-
-    def is_created() -> bool:
-        reply = js_api(cluster.client_ports[0], f"STREAM.CREATE.{name}", config)
-        expect("error" not in reply, reply)
-        return True
-
-    wait_until(60, f"{name} is created", is_created, retry=(OSError,))
+OPTIONS = {"only": ROWS, "servers": BOTH}
 
 
 def publish_large(port: int, row: Row) -> Iterator[float]:
@@ -105,16 +111,13 @@ def publish_large(port: int, row: Row) -> Iterator[float]:
             time.sleep(max(0.0, 1 / row.rate - waited))
 
 
-def measure(row: Row, server: str, binary: str) -> tuple[list[float], list[float]]:
+def measure(args: argparse.Namespace, row: Row, server: str) -> tuple[list[float], list[float]]:
     """The waits of the large messages, and of the small ones to the other stream."""
-    with (
-        tempfile.TemporaryDirectory(prefix="headwater-bench-") as directory,
-        Cluster(server, binary, row.replicas, directory) as cluster,
-    ):
-        cluster.wait_ready()
+    with fresh_nodes(args, server, row.replicas, "interval") as cluster:
         for name in ("LARGE", "SMALL"):
-            create(cluster, name, row)
-        time.sleep(2)  # nats-server redials its routes after a second, and drops requests until then.
+            keys = metadata("interval", row.allows_async_flush)
+            create_stream(cluster, name, subjects=[name], num_replicas=row.replicas, metadata=keys)
+        time.sleep(2)  # Lets the new streams settle on every node.
         port = cluster.client_ports[0]
         with Conn(("127.0.0.1", port)) as conn:
             for name in ("LARGE", "SMALL"):
@@ -125,7 +128,6 @@ def measure(row: Row, server: str, binary: str) -> tuple[list[float], list[float
             deadline = time.monotonic() + PATIENCE
             while time.monotonic() < deadline and not all(publish.answered for publish in small.publishes):
                 time.sleep(0.1)
-        cluster.check_alive()
     return large, [(publish.acked or math.inf) - publish.sent for publish in small.publishes]
 
 
@@ -135,22 +137,10 @@ def longest(waits: list[float]) -> str:
     return (f"{max(acked) * 1000:,.0f}" if acked else "-") + failed
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", choices=ROWS, action="extend", nargs="+", help="only these rows")
-    parser.add_argument("--server", choices=bench.FAMILIES, help="only this server")
-    args = parser.parse_args()
+def run(args: argparse.Namespace, _: Results) -> None:
     print("| Device | Streams | Large messages | Server | Longest wait, large, ms | Longest wait, small, ms |")
     print("|---|---|---|---|--:|--:|")
-    for row in (ROWS[name] for name in args.only or ROWS):
-        for server in [args.server] if args.server else bench.FAMILIES:
-            binary = find_headwater(("lto",)) if server == "headwater" else find_nats_server()
-            waits = " | ".join(map(longest, measure(row, server, binary)))
-            load = f"{row.messages:,}, up to {row.rate}/s"
-            streams = f"R{row.replicas}" + ("" if row.allows_async_flush else ", no async flush")
-            print(f"| {row.device} | {streams} | {load} | {server} | {waits} |", flush=True)
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    for row, server in itertools.product(map(ROWS.__getitem__, args.only), args.binaries):
+        waits = " | ".join(map(longest, measure(args, row, server)))
+        streams = f"R{row.replicas}" + ("" if row.allows_async_flush else ", no async flush")
+        print(f"| {row.device} | {streams} | {row.messages:,}, up to {row.rate}/s | {server} | {waits} |", flush=True)

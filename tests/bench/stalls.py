@@ -1,25 +1,32 @@
-#!/usr/bin/env python3
-"""Measures how long publishes to one stream wait while another stream serves an expensive request.
+"""How long one stream waits while another serves an expensive request.
 
-Headwater is HEADWATER_BIN or the `lto` build. docs/benchmarks.md describes the method.
+This part measures how much an expensive request to one R3 stream delays another stream. A separate process publishes to
+that other stream, through each node in turn, with 2 ms between publishes. The benchmark reports this publisher's
+longest wait, from the start of the request until the nodes are idle again, and counts leader elections. `--scale`
+multiplies the sizes.
+
+It also prints that wait without the steal time that Linux reports during each publish, because a throttled virtual
+machine stops for tens of milliseconds at a time. The run fails if that second figure exceeds 50 ms for Headwater, or if
+a leader moves.
+
+Messages are 16 random bytes unless stated, in the `interval` mode. Before a cold step, the stores are evicted from the
+page cache. The result of every request is checked.
 """
 
 import argparse
 import json
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Iterator
-from pathlib import Path
 from typing import NamedTuple
 
-import bench
-from features import build_client, cpu_seconds, evict_from_page_cache, scale_factor, scenario_servers
+from harness import BOTH, cpu_seconds, evict_from_page_cache, scenario_servers, turns
 from lib.cluster import Cluster
-from lib.programs import find_headwater, find_nats_server
+from report import Results, compared, each
 
 SCENARIOS = ("purge", "cold", "history", "listing", "ids", "subscriptions", "interest")
+OPTIONS = {"only": SCENARIOS, "servers": BOTH, "mode": "interval", "scale": 1.0, "replicas": 3}
 WAIT_GOAL_MS = 50
 
 
@@ -80,41 +87,21 @@ def run_scenario(command: list[str], scenario: str, cluster: Cluster) -> Iterato
         raise subprocess.CalledProcessError(client.returncode, scenario)
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", choices=SCENARIOS, action="extend", nargs="+", help="only these scenarios")
-    parser.add_argument("--server", choices=bench.FAMILIES, help="only this server")
-    parser.add_argument("--scale", type=scale_factor, default=1.0, help="factor for every count, such as 10")
-    parser.add_argument("--mode", choices=bench.MODES, default="interval", help="durability of both servers")
-    parser.add_argument("--replicas", type=int, choices=(1, 3), default=3, help="nodes, and replicas of each stream")
-    args = parser.parse_args()
-    print("| Request | Size | Server | Took, s | Longest wait, ms | Less steal time | Failed publishes | Elections |")
-    print("|---|--:|---|--:|--:|--:|--:|--:|")
-    missed = []
-    with tempfile.TemporaryDirectory(prefix="headwater-bench-") as directory:
-        client = build_client(Path(directory))
-        bench.touch_memory(min(int(8 * args.scale), bench.available_gigabytes() * 2 // 3))
-        for scenario in args.only or SCENARIOS:
-            for server in [args.server] if args.server else bench.FAMILIES:
-                ours = server == "headwater"
-                binary = find_headwater(("lto",)) if ours else find_nats_server()
-                with scenario_servers(args, client, args.replicas, server, binary) as (cluster, command):
-                    try:
-                        for name, size, seconds, seen in run_scenario(command, scenario, cluster):
-                            waits = f"{seen.longest_ms:.0f} | {seen.longest_net_ms:.0f}"
-                            waits += f" | {seen.failures} | {seen.elections}"
-                            print(f"| {name} | {size:,} | {server} | {seconds:.2f} | {waits} |", flush=True)
-                            if ours and not seen.meets_goal():
-                                missed.append(name)
-                    except subprocess.CalledProcessError:
-                        print(f"| {scenario} | | {server} | failed | | | | |", flush=True)
-                        print(*map(cluster.log_tail, range(args.replicas)), sep="\n", file=sys.stderr)
-                        if ours:
-                            missed.append(scenario)
-    if missed:
-        print(f"Headwater failed, moved a leader or exceeded {WAIT_GOAL_MS} ms: {'; '.join(missed)}", file=sys.stderr)
-    return 1 if missed else 0
+def run(args: argparse.Namespace, results: Results) -> None:
+    for scenario, server in turns(1, args.only, args.binaries):
+        missed = results.failures if server == "headwater" else []
+        with scenario_servers(args, server, args.replicas, args.mode) as (cluster, command):
+            try:
+                for name, size, seconds, seen in run_scenario(command, scenario, cluster):
+                    results.add(("stalls", name, f"{size:,}"), server, seconds=seconds, **seen._asdict())
+                    if not seen.meets_goal():
+                        missed.append(f"{name}: a publish failed, a leader moved, or a wait exceeded {WAIT_GOAL_MS} ms")
+            except subprocess.CalledProcessError:
+                print(f"{scenario} failed", *map(cluster.log_tail, range(args.replicas)), sep="\n", file=sys.stderr)
+                missed.append(scenario)
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def tables(results: Results) -> dict[str, str]:
+    columns = {"Took, s": each("seconds"), "Longest wait, ms": each("longest_ms")}
+    columns |= {"Less steal time": each("longest_net_ms"), "Failed": each("failures"), "Elections": each("elections")}
+    return {"stalls": compared(results.rows("stalls"), ["Request", "Size"], columns)}

@@ -1,24 +1,23 @@
-#!/usr/bin/env python3
-"""Measures publish and subscribe over WebSocket on one node, beside nats-server. Prints a Markdown table.
+"""Publish and subscribe over WebSocket, beside nats-server.
 
-Headwater is HEADWATER_BIN or the `lto` build. docs/benchmarks.md describes the method.
+One nats.go publisher sends JSON through one node to one subscriber, which checks every message. The publisher stays at
+most 4 MiB ahead. Both servers use their fastest compression level, at which Headwater's output is the larger.
 """
 
 import argparse
-import statistics
-import sys
 import tempfile
 from pathlib import Path
 from typing import Any
 
-from feature_report import table
-from features import describe, find_binaries, scale_factor
+from harness import BOTH, cpu_seconds, turns
 from lib.builds import built_go, execute
 from lib.certificates import Authority
 from lib.cluster import Cluster
 from lib.ports import free_port
 from lib.programs import ROOT
+from report import THROUGHPUT, Results, compared
 
+OPTIONS = {"servers": BOTH, "rounds": 3, "scale": 1.0, "size": None}
 # The transport, the bytes of a message, and the number of messages.
 ROWS = [
     ("plain", 128, 2_000_000),
@@ -59,28 +58,18 @@ def measure(kind: str, binary: str, transport: str, size: int, count: int) -> tu
         command += [f"-url={'wss' if transport == 'TLS' else 'ws'}://127.0.0.1:{port}", "core"]
         with Node(kind, binary, directory, f"listen: 127.0.0.1:{port}, compression: true, {tls}") as node:
             node.wait_ready()
-            before = node.usage()[0]
+            before = cpu_seconds(node.pids[0])
             seconds = float(execute(command, directory))
-            return count / seconds, (node.usage()[0] - before) * 1e6 / count
+            return count / seconds, (cpu_seconds(node.pids[0]) - before) * 1e6 / count
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=3, help="runs of each row (default: 3)")
-    parser.add_argument("--scale", type=scale_factor, default=1.0, help="factor for the number of messages")
-    args = parser.parse_args()
-    binaries, lines = find_binaries(None), []
-    for transport, size, full in ROWS:
-        count = max(int(full * args.scale), 1)
-        rounds = [[measure(*server, transport, size, count) for server in binaries.items()] for _ in range(args.rounds)]
-        rates, cpus = (
-            [statistics.median(run[at] for run in runs) for runs in zip(*rounds, strict=True)] for at in (0, 1)
-        )
-        cells = [f"{rates[0]:,.0f} / {rates[1]:,.0f}", f"{rates[1] / rates[0]:.2f}", f"{cpus[0]:.2f} / {cpus[1]:.2f}"]
-        lines.append([f"{size:,} B, {transport}", *cells])
-    print(*describe(binaries), "", table(["Messages", "Per second", "Ratio", "CPU µs"], lines), sep="\n")
-    return 0
+def run(args: argparse.Namespace, results: Results) -> None:
+    if not (rows := [row for row in ROWS if args.size in (None, row[1])]):
+        args.error("--size takes 128, 1024 or 16384")
+    for (transport, size, count), server in turns(args.rounds, rows, args.binaries):
+        rate, cpu_us = measure(server, args.binaries[server], transport, size, max(int(count * args.scale), 1))
+        results.add(("websocket", f"{size:,} B, {transport}"), server, rate=rate, cpu_us=cpu_us)
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def tables(results: Results) -> dict[str, str]:
+    return {"websocket": compared(results.rows("websocket"), ["Messages"], THROUGHPUT)}

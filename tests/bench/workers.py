@@ -1,28 +1,42 @@
-#!/usr/bin/env python3
-"""Measures order per key, linearizable gets and dead letters on three nodes, and prints Markdown tables.
+"""What order per key, linearizable gets and dead letters cost.
 
-With --baseline, it also compares streams that use none of them with another build. The client is the Go program in
-load/. Headwater is HEADWATER_BIN or the `lto` build. docs/benchmarks.md describes the method.
+Each part gets three fresh nodes of each server. The rows take turns on them for three rounds, in reverse order in the
+second. Streams are R3 in the `always` mode, unless `--mode` changes that. Messages are 256 seeded random bytes for one
+of 10,000 keys, and the client's connections are spread over all nodes. Gets and publishes run for 4 s times `--scale`
+after a warm-up. A consumer reads a whole prefilled stream, whose size is proportional to `--scale` and is given here
+for the default.
+
+- `order`: 16 workers share a new pull consumer. Each requests 100 messages ahead and acknowledges at once. The
+  unordered and the ordered consumer read the same 75,000 messages with uniformly random keys, with the default
+  `max_ack_pending` and look-ahead. The consumer with `max_ack_pending: 1` reads 750. The Zipf row reads 7,500, of which
+  a tenth have the same key. The run fails if a message is missing or delivered twice, or, except in the unordered rows,
+  arrives before an earlier one of its key has been handled.
+- `gets`: 96 readers on 12 connections each send one direct get at a time, beside 1,000 puts a second. Nine in ten gets
+  are of a random key, and the rest are of the key whose put was acknowledged last. The run fails if a get fails, or a
+  linearizable one returns a revision older than that put's.
+- `dead-letters`: The 16 workers terminate all of 22,500 messages, without and with a dead-letter stream. The time runs
+  until that stream has stored the last one. The run fails if a dead letter is missing or stored twice, or has the wrong
+  payload, origin or reason.
+- `plain`: Both binaries run the unordered consumer and the local gets. Six clients also keep 500 publishes each in
+  flight, to a stream without limits and to one that is at its `max_msgs` of 20,000. The run fails if a check above
+  fails, or the numbers of acknowledged and stored messages differ.
+
+The messages of one key are delivered one round trip apart, so the most frequent key sets the rate of the Zipf row.
+
+`plain` needs --baseline.
+
+Rates are medians of the rounds, with half their range. A ratio is the median of the ratios within each round, and is
+above 1 if the first workload is faster or takes less CPU. CPU is that of all three nodes per message or get, and for
+gets it includes the puts.
 """
 
 import argparse
-import os
-import shutil
-import statistics
-import sys
-import tempfile
-import time
 from contextlib import ExitStack
-from pathlib import Path
 from typing import NamedTuple
 
-import bench
-from apps import NODES, rate
-from feature_report import Sample, summarize, table
-from features import build_client, describe, find_binaries, run_client, scenario_servers
+from harness import BOTH, run_client, scenario_servers, turns
+from report import LATENCY, Results, compared, each, summary, table
 
-# The duration of the client's steps at scale 1.
-STEP_SECONDS = 4
 HEADWATER, NATS, BASELINE = "headwater", "nats-server", "baseline"
 # The client's scenarios.
 TITLES = {
@@ -58,100 +72,47 @@ PARTS = {
     "plain": [(Row(name), Row(name, BASELINE)) for name in ("unlimited", "at-max-msgs", "unordered", "local-gets")],
 }
 
-# A sample for each round, or none if the row failed.
-Samples = dict[Row, list[Sample]]
+
+OPTIONS = {"only": PARTS, "baseline": None, "mode": "always", "rounds": 3, "scale": 0.375}
 
 
-def run_part(args: argparse.Namespace, client: Path, binaries: dict[str, str], part: str) -> Samples:
+def arguments(parser: argparse.ArgumentParser) -> None:
+    parser.set_defaults(servers=BOTH)
+
+
+def run_part(args: argparse.Namespace, results: Results, part: str) -> None:
     """Runs all of a part's servers at once and lets the rows take turns, because a shared machine changes speed."""
-    samples: Samples = {row: [] for pair in PARTS[part] for row in pair}
-    rows, settings = list(samples), argparse.Namespace(mode=args.mode, scale=args.seconds / STEP_SECONDS)
+    rows = dict.fromkeys(row for pair in PARTS[part] for row in pair)
     with ExitStack() as stack:
-        servers = {
-            server: stack.enter_context(
-                scenario_servers(settings, client, NODES, NATS if server == NATS else HEADWATER, binaries[server])
-            )
-            for server in dict.fromkeys(row.server for row in rows)
-        }
-        for n in range(args.rounds):
-            for row in rows[:: -1 if n % 2 else 1]:
-                (cluster, command), started = servers[row.server], time.monotonic()
-                if steps := run_client([*command, row.scenario], cluster):
-                    (measured,) = steps.values()
-                    samples[row] += measured
-                else:
-                    samples[row].clear()
-                    rows.remove(row)
-                outcome = f"{time.monotonic() - started:.1f} s" if steps else "FAILED"
-                print(f"{part}, round {n + 1}: {row.scenario} on {row.server}: {outcome}", file=sys.stderr)
-    return samples
+        names = dict.fromkeys(row.server for row in rows)
+        servers = {name: stack.enter_context(scenario_servers(args, name, 3, args.mode)) for name in names}
+
+        def measure(row: Row) -> None:
+            cluster, command = servers[row.server]
+            labels = ("workers", part, TITLES[row.scenario], row.server)
+            run_client([*command, row.scenario], cluster, results, "", lambda _: labels)
+
+        for _, row in turns(args.rounds, [part], rows):
+            measure(row)
 
 
-def figures(samples: list[Sample]) -> list[str]:
-    if not samples:
-        return ["failed", "", "", "", ""]
-    median = summarize(samples)
-    latencies = [f"{value:.2f}" if value else "" for value in (median.p50_ms, median.p99_ms)]
-    return [rate(samples), f"{median.cpu_us:,.1f}", f"{median.client_cpu_us:,.1f}", *latencies]
+def run(args: argparse.Namespace, results: Results) -> None:
+    if "plain" in args.only and len(args.only) < len(PARTS) and not args.baseline:
+        args.error("--only plain needs --baseline")
+    for part in args.only:
+        if part != "plain" or args.baseline:
+            run_part(args, results, part)
 
 
-def ratio(samples: list[Sample], others: list[Sample], field: str) -> str:
-    """The median of the rounds' ratios, which is above 1 if the first row takes less time."""
-    if not samples or not others:
-        return "failed"
-    ratios = [getattr(other, field) / getattr(one, field) for one, other in zip(samples, others, strict=True)]
-    return f"{statistics.median(ratios):.2f}" + (f" ± {bench.spread(ratios):.0f}%" if len(ratios) > 1 else "")
-
-
-def report(results: dict[str, Samples]) -> str:
-    rates, ratios = [], []
-    for part, samples in results.items():
-        prefix = "plain: " if part == "plain" else ""
-        rates += [[prefix + TITLES[row.scenario], row.server, *figures(runs)] for row, runs in samples.items()]
-        for one, other in PARTS[part]:
-            words = [other.server] * (other.server != one.server)
-            words += [TITLES[other.scenario]] * (other.scenario != one.scenario)
-            cells = [ratio(samples[one], samples[other], field) for field in ("wall_us", "cpu_us")]
-            ratios.append([prefix + TITLES[one.scenario], ": ".join(words), *cells])
-    head = ["Workload", "Server", "Per second", "CPU µs", "Client CPU µs", "p50 ms", "p99 ms"]
-    return f"{table(head, rates)}\n\n{table(['Headwater', 'Relative to', 'Ratio', 'CPU ratio'], ratios)}"
-
-
-def parse_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--baseline", metavar="PATH", help="another Headwater binary, for the part `plain`")
-    parser.add_argument("--only", choices=PARTS, action="extend", nargs="+", help="only these parts")
-    parser.add_argument("--mode", choices=bench.MODES, default="always", help="durability (default: always)")
-    parser.add_argument("--rounds", type=int, default=3, help="runs of each row (default: 3)")
-    parser.add_argument("--seconds", type=float, default=1.5, help="of a run; backlogs grow with it (default: 1.5)")
-    args = parser.parse_args()
-    if args.rounds < 1:
-        parser.error("--rounds must be at least 1")
-    if not 0.1 <= args.seconds <= 60:
-        parser.error("--seconds must be from 0.1 to 60")
-    if args.baseline and not shutil.which(os.path.abspath(args.baseline)):
-        parser.error(f"--baseline: {args.baseline} is not an executable file")
-    if "plain" in (args.only or []) and not args.baseline:
-        parser.error("--only plain needs --baseline")
-    args.parts = [part for part in PARTS if part in (args.only or PARTS) and (part != "plain" or args.baseline)]
-    return args
-
-
-def main() -> int:
-    args = parse_arguments()
-    binaries = find_binaries(None) | ({BASELINE: os.path.abspath(args.baseline)} if args.baseline else {})
-    environment = describe(binaries)
-    with tempfile.TemporaryDirectory(prefix="headwater-bench-") as directory:
-        client = build_client(Path(directory))
-        bench.touch_memory(min(int(args.seconds), bench.available_gigabytes() // 3))
-        results = {part: run_part(args, client, binaries, part) for part in args.parts}
-    print(*environment, f"- mode: {args.mode}, rounds: {args.rounds}, seconds: {args.seconds:g}", sep="\n")
-    print(f"\n{report(results)}")
-    failed = [f"{r.scenario} on {r.server}" for samples in results.values() for r, runs in samples.items() if not runs]
-    if failed:
-        print(f"\nFAILED: {'; '.join(failed)}")
-    return 1 if failed else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+def tables(results: Results) -> dict[str, str]:
+    rows, ratios = results.rows("workers"), []
+    for part, pair in ((part, pair) for part, pairs in PARTS.items() for pair in pairs):
+        one, other = (rows.get((part, TITLES[row.scenario], row.server), {}).get("", []) for row in pair)
+        if rounds := list(zip(one, other, strict=False)):
+            cells = [summary([b[name] / a[name] for a, b in rounds], True) for name in ("wall_us", "cpu_us")]
+            ratios.append([*(f"{row.server}: {TITLES[row.scenario]}" for row in pair), *cells])
+    columns = {"Per second": each("rate", True), "CPU µs": each("cpu_us"), "Client CPU µs": each("client_cpu_us")}
+    return {
+        "workers": compared(rows, ["Part", "Workload", "Server"], columns | LATENCY),
+        "worker-ratios": table(["Workload", "Relative to", "Ratio", "CPU ratio"], ratios, 2),
+    }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -140,7 +141,7 @@ func (b *bench) published(streams []jetstream.Stream) (count int) {
 }
 
 func (b *bench) stepDuration() time.Duration {
-	return time.Duration(b.scale * float64(stepDuration))
+	return cmp.Or(b.step, time.Duration(b.scale*float64(stepDuration)))
 }
 
 // A loop repeats an operation while more returns true, and returns how many it completed.

@@ -98,6 +98,7 @@ type bench struct {
 	urls     []string // one replica on each
 	caFile   string   // empty without TLS
 	scale    float64
+	step     time.Duration // zero to derive it from scale
 	metadata map[string]string
 	random   *rand.ChaCha8
 	script   *bufio.Reader
@@ -109,12 +110,13 @@ func main() {
 	log.SetFlags(0)
 	servers := flag.String("servers", "", "comma-separated URLs of all nodes")
 	scale := flag.Float64("scale", 1, "factor for every count")
+	step := flag.Duration("step", 0, "length of a timed step, instead of one that follows the scale")
 	metadata := flag.String("metadata", "{}", "metadata of every stream, as JSON")
 	caFile := flag.String("ca", "", "certificate to trust; turns on TLS")
 	flag.Parse()
 	scenario, known := scenarios[flag.Arg(0)]
 	if !known || *servers == "" {
-		log.Fatal("usage: load -servers URLS [-scale FACTOR] [-metadata JSON] [-ca FILE] SCENARIO")
+		log.Fatal("usage: load -servers URLS [-scale FACTOR] [-step DURATION] [-metadata JSON] [-ca FILE] SCENARIO")
 	}
 	timeout := time.Duration(float64(timeout) * max(1, *scale))
 	// Without a deadline, the SDK would apply its own of five seconds.
@@ -126,6 +128,7 @@ func main() {
 		urls:   strings.Split(*servers, ","),
 		caFile: *caFile,
 		scale:  *scale,
+		step:   *step,
 		random: rand.NewChaCha8([32]byte{}),
 		script: bufio.NewReader(os.Stdin),
 	}
