@@ -101,7 +101,7 @@ extractable! {
     console_leaders: Arc<Leaders>,
 }
 
-pub(crate) fn build(handlers: Handlers) -> Router {
+pub(crate) fn build(handlers: Arc<Handlers>) -> Router {
     let stream = "/v1/streams/{account}/{name}";
     let turns = PageTurns::new(&handlers.config.budget);
     let large = |page: MethodRouter<Shared>| page.layer(from_fn_with_state(turns.for_another_route(), in_turn));
@@ -174,24 +174,15 @@ pub(crate) fn build(handlers: Handlers) -> Router {
         .route("/v1/transfers/{id}/commit", post(backup::commit))
         .fallback(unknown)
         .method_not_allowed_fallback(wrong_method)
-        .with_state(Shared(Arc::new(handlers)))
+        .with_state(Shared(handlers))
 }
 
 pub(super) async fn unknown(uri: Uri) -> Response {
     // Not the code `not_found`, which means that a stream or node does not exist.
-    Refusal {
-        status: StatusCode::NOT_FOUND,
-        code: "no_such_path".to_owned(),
-        message: format!("there is nothing at {}", uri.path()),
-    }
-    .into_response()
+    Refusal::new(StatusCode::NOT_FOUND, "no_such_path", format!("there is nothing at {}", uri.path())).into_response()
 }
 
 async fn wrong_method(method: Method, uri: Uri) -> Response {
-    Refusal {
-        status: StatusCode::METHOD_NOT_ALLOWED,
-        code: "wrong_method".to_owned(),
-        message: format!("{} does not take {method}", uri.path()),
-    }
-    .into_response()
+    Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "wrong_method", format!("{} does not take {method}", uri.path()))
+        .into_response()
 }

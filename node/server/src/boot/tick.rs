@@ -12,7 +12,7 @@ use crate::cluster::members::MemberKeeper;
 use crate::meta::Meta;
 use crate::peer;
 use crate::runtime::{Shutdown, spawn};
-use crate::shard::{Handles, LocalStreams};
+use crate::shard::LocalStreams;
 use crate::store::Store;
 
 const TICKS_PER_SECOND: u64 = 10;
@@ -21,22 +21,16 @@ const TICKS_PER_WARNING: u64 = 600;
 
 /// One timer for all replicas.
 pub(crate) struct Ticker {
-    store: Arc<Store>,
-    transport: NodeTransport,
-    wal_release: WalRelease,
-    meta: Arc<Meta>,
-    streams: Arc<LocalStreams>,
-    member_keeper: Arc<MemberKeeper>,
-    shutdown: Shutdown,
+    pub(super) store: Arc<Store>,
+    pub(super) transport: NodeTransport,
+    pub(super) wal_release: WalRelease,
+    pub(super) meta: Arc<Meta>,
+    pub(super) streams: Arc<LocalStreams>,
+    pub(super) member_keeper: Arc<MemberKeeper>,
+    pub(super) shutdown: Shutdown,
 }
 
 impl Ticker {
-    pub(crate) fn new(handles: &Handles, wal_release: WalRelease, member_keeper: &Arc<MemberKeeper>) -> Arc<Self> {
-        let Handles { store, transport, meta, streams, shutdown, .. } = handles.clone();
-        let member_keeper = Arc::clone(member_keeper);
-        Arc::new(Self { store, transport, wal_release, meta, streams, member_keeper, shutdown })
-    }
-
     /// Runs until the node stops.
     pub(super) async fn run(self: Arc<Self>) {
         self.streams.replicas().load_history().await;

@@ -58,6 +58,7 @@ use crate::cluster::websocket_urls::advertise_websocket_urls;
 use crate::config::NodeConfig;
 use crate::jetstream::account::AccountApi;
 use crate::jetstream::api::ApiRelay;
+use crate::jetstream::api_slots::ApiSlots;
 use crate::jetstream::backup::nats::SnapshotApi;
 use crate::jetstream::backup::{Backups, Transfers};
 use crate::jetstream::client_api::{ApiStats, ClientApi};
@@ -201,8 +202,7 @@ pub(super) fn assemble(
         accounts,
         placer,
         advisories,
-        streams,
-        catch_up
+        streams
     });
     let scrubber = Scrubber::new(&handles);
 
@@ -217,18 +217,40 @@ pub(super) fn assemble(
     let clock_watch = ClockWatch::new(&transport, &formats);
     let account_watch = AccountWatch::new(&handles);
     let holds = Arc::new(Holds::default());
-    let mover = Mover::new(&handles, &holds, &member_keeper);
+    let configured = config.spread.mode;
+    let mover = shared!(Mover { space, budget, meta, nodes, placer, holds, streams, member_keeper, configured });
     let balancer = shared!(Balancer { transport, meta, nodes, holds, formats, placer, leadership, mover });
 
     // jetstream
-    let api_stats = ApiStats::new();
+    let api_stats = Arc::new(ApiStats::default());
     let ingress = Ingress::new(&handles, node_id);
     let remotes = Remotes::new(&config);
-    let stream_infos = StreamInfos::new(&handles, config.nats.domain.as_deref());
+    let domain = config.nats.domain.clone().unwrap_or_default();
+    let stream_infos = shared!(StreamInfos { transport, meta, nodes, streams, budget, domain });
     let stream_catalog = StreamCatalog::new(&handles, &remotes, &receiver, &stream_infos);
-    let stream_api = StreamApi::new(&handles, &balancer, &stream_catalog, &stream_infos);
+    let stream_api = shared!(StreamApi {
+        meta,
+        nodes,
+        streams,
+        catch_up,
+        balancer,
+        stream_catalog,
+        stream_infos,
+        creations: tokio::sync::Semaphore::new(budget.concurrent_stream_creations())
+    });
     let consumer_api = shared!(ConsumerApi { broker, meta, nodes, accounts, formats, streams, catch_up });
-    let account_api = AccountApi::new(&handles, &api_stats, &stream_infos);
+    let account_api = shared!(AccountApi {
+        transport,
+        meta,
+        nodes,
+        accounts,
+        formats,
+        streams,
+        api_stats,
+        stream_infos,
+        limits: *budget.limits(),
+        domain
+    });
     let backups = shared!(Backups {
         budget,
         transport,
@@ -251,7 +273,9 @@ pub(super) fn assemble(
     let api_relay = ApiRelay::new(&handles, &endpoints);
     let copy_api = shared!(CopyApi { transport, meta, streams, remotes });
     routing.send_dead_letters_to(&copy_api);
-    let client_api = ClientApi::new(&handles, &api_relay, &copy_api, &api_stats);
+    let slots = ApiSlots::new(&budget);
+    let client_api =
+        shared!(ClientApi { broker, advisories, catch_up, streams, api_relay, copy_api, api_stats, budget, slots });
 
     // admin
     let admin_relay = shared!(AdminRelay { transport, meta, nodes });
@@ -266,28 +290,28 @@ pub(super) fn assemble(
     let node_admin =
         shared!(NodeAdmin { transport, meta, nodes, formats, admission, scheme: config.admin_port.scheme() });
     let sampler = admin::console::Sampler::new(&handles, &reporter);
-    let admin_routes = admin::router::build(admin::router::Handlers {
-        config: Arc::clone(&config),
-        space: Arc::clone(&space),
+    let admin_routes = admin::router::build(shared!(admin::router::Handlers {
+        config,
+        space,
         memory,
-        transport: transport.clone(),
-        broker: broker.clone(),
-        meta: Arc::clone(&meta),
-        nodes: Arc::clone(&nodes),
+        transport,
+        broker,
+        meta,
+        nodes,
         accounts,
         holds,
-        formats: Arc::clone(&formats),
-        streams: Arc::clone(&streams),
-        catch_up: Arc::clone(&catch_up),
-        forced_recovery: Arc::clone(&forced_recovery),
-        backups: Arc::clone(&backups),
+        formats,
+        streams,
+        catch_up,
+        forced_recovery,
+        backups,
         api_stats,
         stream_catalog,
         admin_consumers: shared!(AdminConsumers { meta, nodes, streams, consumer_api, fences, admin_relay }),
-        fences: Arc::clone(&fences),
-        probes: Arc::clone(&probes),
-        jsz: Arc::clone(&jsz),
-        maintenance: Arc::clone(&maintenance),
+        fences,
+        probes,
+        jsz,
+        maintenance,
         node_metrics: shared!(NodeMetrics { config, transport, meta, nodes, formats, maintenance, repairs }),
         store_metrics: shared!(StoreMetrics { store, space, nodes, scrubber, repairs }),
         varz: Varz::new(&handles, &jsz, &maintenance),
@@ -295,13 +319,14 @@ pub(super) fn assemble(
         sampler,
         console_leaders: admin::console::Leaders::new(&handles, &admin_relay),
         node_admin,
-        reporter: Arc::clone(&reporter),
-        admin_relay: Arc::clone(&admin_relay),
+        reporter,
+        admin_relay,
         replace_checker,
-        steps: Arc::clone(&steps),
-    });
+        steps,
+    }));
 
-    let wal_release = WalRelease::new(&handles, &streams_net);
+    let release = WalRelease::new(&handles, &streams_net);
+    let ticker = shared!(Ticker { store, transport, wal_release: release, meta, streams, member_keeper, shutdown });
     let planner = shared!(Planner { meta, nodes, streams, fences, reporter, admin_relay, steps });
     let mut member_tasks: Vec<BoxFuture<'static, ()>> = vec![
         Box::pin(
@@ -312,7 +337,7 @@ pub(super) fn assemble(
         Box::pin(shared!(AsyncModes { meta, planner }).run(shutdown.clone())),
         Box::pin(planner.run(shutdown.clone())),
         Box::pin(Arc::clone(&balancer).run(shutdown.clone())),
-        Box::pin(Ticker::new(&handles, wal_release, &member_keeper).run()),
+        Box::pin(ticker.run()),
         Box::pin({
             let (streams, receiver) = (Arc::clone(&streams), receiver.clone());
             async move { streams.threads().report_stalls(|is_stalled| receiver.set_stalled(is_stalled)).await }

@@ -35,7 +35,7 @@ use super::meta_member::MetaMember;
 use crate::meta::nodes::Nodes;
 use crate::meta::{Meta, MetaError};
 use crate::peer::requests::{DeclareLost, MemberQuery, MemberReport};
-use crate::runtime::{Shutdown, random_id};
+use crate::runtime::{Shutdown, random_id, shared};
 use crate::shard::{Handles, LocalStreams};
 use crate::store::Store;
 use crate::{meta, peer};
@@ -95,17 +95,8 @@ pub(crate) struct Plan {
 
 impl ForcedRecovery {
     pub(crate) fn new(handles: &Handles, meta_member: &Arc<MetaMember>) -> Arc<Self> {
-        let Handles { store, transport, meta, nodes, streams, shutdown, .. } = handles.clone();
-        Arc::new(Self {
-            store,
-            transport,
-            meta,
-            nodes,
-            streams,
-            meta_member: Arc::clone(meta_member),
-            shutdown,
-            running: tokio::sync::Mutex::default(),
-        })
+        let Handles { store, transport, meta, nodes, streams, shutdown, .. } = handles;
+        shared!(Self { store, transport, meta, nodes, streams, meta_member, shutdown, running: Default::default() })
     }
 
     /// Describes this node's member of `group`, for the node that plans a recovery. Its [`Standing`] says whether the

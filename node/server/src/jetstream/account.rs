@@ -27,23 +27,23 @@ use crate::meta::nodes::Nodes;
 use crate::peer;
 use crate::peer::requests::{StreamUsage, UsageQuery};
 use crate::runtime::TimeSlice;
-use crate::shard::{Handles, LocalStreams, confirms_lease};
+use crate::shard::{LocalStreams, confirms_lease};
 
 /// A node that takes longer to report its usage is left out.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sums up the usage that each node reports.
 pub(crate) struct AccountApi {
-    transport: NodeTransport,
-    meta: Arc<Meta>,
-    nodes: Arc<Nodes>,
-    accounts: Arc<Accounts>,
-    formats: Arc<Formats>,
-    streams: Arc<LocalStreams>,
-    api_stats: Arc<ApiStats>,
-    stream_infos: Arc<StreamInfos>,
-    limits: Limits,
-    domain: String,
+    pub(crate) transport: NodeTransport,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) nodes: Arc<Nodes>,
+    pub(crate) accounts: Arc<Accounts>,
+    pub(crate) formats: Arc<Formats>,
+    pub(crate) streams: Arc<LocalStreams>,
+    pub(crate) api_stats: Arc<ApiStats>,
+    pub(crate) stream_infos: Arc<StreamInfos>,
+    pub(crate) limits: Limits,
+    pub(crate) domain: String,
 }
 
 impl StreamUsage {
@@ -55,22 +55,6 @@ impl StreamUsage {
 }
 
 impl AccountApi {
-    pub(crate) fn new(handles: &Handles, api_stats: &Arc<ApiStats>, stream_infos: &Arc<StreamInfos>) -> Arc<Self> {
-        let Handles { transport, meta, nodes, accounts, formats, streams, .. } = handles.clone();
-        Arc::new(Self {
-            transport,
-            meta,
-            nodes,
-            accounts,
-            formats,
-            streams,
-            api_stats: Arc::clone(api_stats),
-            stream_infos: Arc::clone(stream_infos),
-            limits: *handles.config.budget.limits(),
-            domain: handles.config.nats.domain.clone().unwrap_or_default(),
-        })
-    }
-
     /// The usage of the streams that this node leads. Waits briefly for those that a restart is still opening.
     pub(crate) async fn led_here(&self, account: &Account) -> StreamUsage {
         let opening = || self.streams.replicas().unopened().into_iter().find(|(_, failure)| failure.is_none());

@@ -23,7 +23,7 @@ pub(super) const OVERLOADED: ApiError = ApiError::new(
     "JetStream system temporarily unavailable: too many requests for the node's memory limit",
 );
 
-pub(super) struct ApiSlots {
+pub(crate) struct ApiSlots {
     all: RequestBytes,
     by_account: Mutex<BTreeMap<Account, usize>>,
 }
@@ -36,7 +36,7 @@ pub(super) struct ApiSlot {
 }
 
 impl ApiSlots {
-    pub(super) fn new(budget: &Arc<MemoryBudget>) -> Arc<Self> {
+    pub(crate) fn new(budget: &Arc<MemoryBudget>) -> Arc<Self> {
         Arc::new(Self { all: RequestBytes::new(budget), by_account: Mutex::default() })
     }
 

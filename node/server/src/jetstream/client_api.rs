@@ -18,19 +18,16 @@ use super::api_slots::{ApiSlots, OVERLOADED};
 use super::copy::requests::{CopyApi, imported_stream};
 use super::large_replies::until_capacity;
 use super::reply_size;
+use crate::shard::LocalStreams;
 use crate::shard::advisories::Advisories;
 use crate::shard::catch_up::CatchUp;
 use crate::shard::held::{Lane, OwnedMessage};
-use crate::shard::{Handles, LocalStreams};
 
 /// Requests since the node started, by account.
+#[derive(Default)]
 pub(crate) struct ApiStats(Mutex<BTreeMap<Account, (u64, u64)>>);
 
 impl ApiStats {
-    pub(crate) fn new() -> Arc<Self> {
-        Arc::new(Self(Mutex::default()))
-    }
-
     /// All requests, and those that failed.
     pub(crate) fn counts(&self) -> (u64, u64) {
         self.0.lock().values().fold((0, 0), |all, own| (all.0 + own.0, all.1 + own.1))
@@ -52,38 +49,18 @@ const HOLD_MAX: Duration = Duration::from_secs(1);
 
 /// Runs each request in a task of its own.
 pub(crate) struct ClientApi {
-    broker: Broker,
-    advisories: Arc<Advisories>,
-    catch_up: Arc<CatchUp>,
-    streams: Arc<LocalStreams>,
-    api_relay: Arc<ApiRelay>,
-    copy_api: Arc<CopyApi>,
-    api_stats: Arc<ApiStats>,
-    budget: Arc<MemoryBudget>,
-    slots: Arc<ApiSlots>,
+    pub(crate) broker: Broker,
+    pub(crate) advisories: Arc<Advisories>,
+    pub(crate) catch_up: Arc<CatchUp>,
+    pub(crate) streams: Arc<LocalStreams>,
+    pub(crate) api_relay: Arc<ApiRelay>,
+    pub(crate) copy_api: Arc<CopyApi>,
+    pub(crate) api_stats: Arc<ApiStats>,
+    pub(crate) budget: Arc<MemoryBudget>,
+    pub(crate) slots: Arc<ApiSlots>,
 }
 
 impl ClientApi {
-    pub(crate) fn new(
-        handles: &Handles,
-        api_relay: &Arc<ApiRelay>,
-        copy_api: &Arc<CopyApi>,
-        api_stats: &Arc<ApiStats>,
-    ) -> Arc<Self> {
-        let Handles { broker, advisories, catch_up, streams, budget, .. } = handles.clone();
-        Arc::new(Self {
-            broker,
-            advisories,
-            catch_up,
-            streams,
-            api_relay: Arc::clone(api_relay),
-            copy_api: Arc::clone(copy_api),
-            api_stats: Arc::clone(api_stats),
-            budget,
-            slots: ApiSlots::new(&handles.budget),
-        })
-    }
-
     /// Whether any request has yet to be answered.
     pub(crate) fn is_busy(&self) -> bool {
         self.slots.is_any_taken()

@@ -3,7 +3,7 @@
 pub(crate) mod account;
 mod account_limits;
 pub(crate) mod api;
-mod api_slots;
+pub(crate) mod api_slots;
 mod audit;
 pub(crate) mod backup;
 pub(crate) mod client_api;

@@ -33,8 +33,8 @@ use crate::meta::nodes::Nodes;
 use crate::peer;
 use crate::peer::requests::{InfoQuery, TargetQuery};
 use crate::runtime::join_sliced;
+use crate::shard::LocalStreams;
 use crate::shard::routes::LeaderLocation;
-use crate::shard::{Handles, LocalStreams};
 
 /// How long a create or update waits for the stream to be ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,21 +59,16 @@ struct ListResponse {
 
 /// Describes the streams that are led here, and asks other leaders for theirs.
 pub(crate) struct StreamInfos {
-    transport: NodeTransport,
-    meta: Arc<Meta>,
-    nodes: Arc<Nodes>,
-    streams: Arc<LocalStreams>,
-    budget: Arc<MemoryBudget>,
+    pub(crate) transport: NodeTransport,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) nodes: Arc<Nodes>,
+    pub(crate) streams: Arc<LocalStreams>,
+    pub(crate) budget: Arc<MemoryBudget>,
     /// The JetStream domain, or empty.
-    domain: String,
+    pub(crate) domain: String,
 }
 
 impl StreamInfos {
-    pub(crate) fn new(handles: &Handles, domain: Option<&str>) -> Arc<Self> {
-        let Handles { transport, meta, nodes, streams, budget, .. } = handles.clone();
-        Arc::new(Self { transport, meta, nodes, streams, budget, domain: domain.unwrap_or_default().to_owned() })
-    }
-
     /// Waits until the stream's leader has applied the entry's generation, and describes the stream.
     ///
     /// After a change to stricter durability, this also waits until acknowledgements use the new settings. That wait

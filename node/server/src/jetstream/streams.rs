@@ -22,25 +22,25 @@ use super::stream_info::StreamInfos;
 use crate::cluster::balance::Balancer;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
+use crate::shard::LocalStreams;
 use crate::shard::catch_up::CatchUp;
 use crate::shard::leadership::TransferError;
 use crate::shard::routes::LeaderLocation;
-use crate::shard::{Handles, LocalStreams};
 
 /// How long a creation waits for a permit. By then its client has timed out.
 const CREATION_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The endpoints that change a stream.
 pub(crate) struct StreamApi {
-    meta: Arc<Meta>,
-    nodes: Arc<Nodes>,
-    streams: Arc<LocalStreams>,
-    catch_up: Arc<CatchUp>,
-    balancer: Arc<Balancer>,
-    stream_catalog: Arc<StreamCatalog>,
-    stream_infos: Arc<StreamInfos>,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) nodes: Arc<Nodes>,
+    pub(crate) streams: Arc<LocalStreams>,
+    pub(crate) catch_up: Arc<CatchUp>,
+    pub(crate) balancer: Arc<Balancer>,
+    pub(crate) stream_catalog: Arc<StreamCatalog>,
+    pub(crate) stream_infos: Arc<StreamInfos>,
     /// A stream takes memory only when it opens, so a burst of creations must not pass admission all at once.
-    creations: tokio::sync::Semaphore,
+    pub(crate) creations: tokio::sync::Semaphore,
 }
 
 /// The local replica of a stream if it leads, or else the error for the client.
@@ -76,25 +76,6 @@ pub(super) fn stepdown_error(e: &TransferError) -> ApiError {
 }
 
 impl StreamApi {
-    pub(crate) fn new(
-        handles: &Handles,
-        balancer: &Arc<Balancer>,
-        stream_catalog: &Arc<StreamCatalog>,
-        stream_infos: &Arc<StreamInfos>,
-    ) -> Arc<Self> {
-        let Handles { meta, nodes, streams, catch_up, .. } = handles.clone();
-        Arc::new(Self {
-            meta,
-            nodes,
-            streams,
-            catch_up,
-            balancer: Arc::clone(balancer),
-            stream_catalog: Arc::clone(stream_catalog),
-            stream_infos: Arc::clone(stream_infos),
-            creations: tokio::sync::Semaphore::new(handles.budget.concurrent_stream_creations()),
-        })
-    }
-
     pub(crate) async fn create(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
         let request = StreamConfigRequest::parse(payload)?;
         stream_rules::check_subject_name(stream, &request.config)?;

@@ -8,7 +8,6 @@ use headwater_transport::NodeTransport;
 
 use super::LocalStreams;
 use super::advisories::Advisories;
-use super::catch_up::CatchUp;
 use crate::config::NodeConfig;
 use crate::meta::Meta;
 use crate::meta::accounts::Accounts;
@@ -38,5 +37,4 @@ pub(crate) struct Handles {
     pub(crate) placer: Arc<Placer>,
     pub(crate) advisories: Arc<Advisories>,
     pub(crate) streams: Arc<LocalStreams>,
-    pub(crate) catch_up: Arc<CatchUp>,
 }

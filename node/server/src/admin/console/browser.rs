@@ -90,11 +90,8 @@ async fn once_settled<T>(replica: &Replica, page: T) -> Result<T, Refusal> {
 
 fn admit(config: &NodeConfig, origin: &Origin, filter: Option<&str>) -> Result<(), Refusal> {
     if !config.admin_port.shows_messages {
-        return Err(Refusal {
-            status: StatusCode::FORBIDDEN,
-            code: "browser_off".to_owned(),
-            message: format!("node {} runs without --console-messages", config.name),
-        });
+        let message = format!("node {} runs without --console-messages", config.name);
+        return Err(Refusal::new(StatusCode::FORBIDDEN, "browser_off", message));
     }
     if !origin.is_peer {
         require_configured_token(config, &origin.headers)?;

@@ -17,7 +17,8 @@ use crate::jetstream::stream_catalog::ChangeError;
 use crate::meta::MetaError;
 
 /// Why a call was not served.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
+#[display("{message} ({} {code})", status.as_u16())]
 pub(crate) struct Refusal {
     pub(crate) status: StatusCode,
     pub(crate) code: String,
@@ -25,7 +26,7 @@ pub(crate) struct Refusal {
 }
 
 impl Refusal {
-    fn new(status: StatusCode, code: &str, message: impl Into<String>) -> Self {
+    pub(crate) fn new(status: StatusCode, code: &str, message: impl Into<String>) -> Self {
         Self { status, code: code.to_owned(), message: message.into() }
     }
 
@@ -80,12 +81,6 @@ impl Refusal {
             return Self::unavailable("no_peers", e.description.clone());
         }
         Self::new(status.unwrap_or(StatusCode::BAD_REQUEST), &e.err_code.to_string(), e.description.clone())
-    }
-}
-
-impl std::fmt::Display for Refusal {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} ({} {})", self.message, self.status.as_u16(), self.code)
     }
 }
 

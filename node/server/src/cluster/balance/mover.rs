@@ -18,7 +18,7 @@ use crate::meta::moves::{relocated, relocation, reversed};
 use crate::meta::nodes::Nodes;
 use crate::meta::placer::Placer;
 use crate::runtime::{TimeSlice, random_id};
-use crate::shard::{Handles, LocalStreams};
+use crate::shard::LocalStreams;
 use crate::store::space::Space;
 
 /// A follower counts as current if it answered within this time and is at most `TRANSFER_LAG_ENTRIES_MAX` behind.
@@ -29,33 +29,18 @@ const CATALOG_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Moves leaders and replicas, as far as `--balance` and the current [`Holds`] allow.
 pub(crate) struct Mover {
-    space: Arc<Space>,
-    budget: Arc<MemoryBudget>,
-    meta: Arc<Meta>,
-    nodes: Arc<Nodes>,
-    placer: Arc<Placer>,
-    holds: Arc<Holds>,
-    streams: Arc<LocalStreams>,
-    member_keeper: Arc<MemberKeeper>,
-    configured: Mode,
+    pub(crate) space: Arc<Space>,
+    pub(crate) budget: Arc<MemoryBudget>,
+    pub(crate) meta: Arc<Meta>,
+    pub(crate) nodes: Arc<Nodes>,
+    pub(crate) placer: Arc<Placer>,
+    pub(crate) holds: Arc<Holds>,
+    pub(crate) streams: Arc<LocalStreams>,
+    pub(crate) member_keeper: Arc<MemberKeeper>,
+    pub(crate) configured: Mode,
 }
 
 impl Mover {
-    pub(crate) fn new(handles: &Handles, holds: &Arc<Holds>, member_keeper: &Arc<MemberKeeper>) -> Arc<Self> {
-        let Handles { space, meta, nodes, placer, streams, budget, .. } = handles.clone();
-        Arc::new(Self {
-            space,
-            budget,
-            meta,
-            nodes,
-            placer,
-            holds: Arc::clone(holds),
-            streams,
-            member_keeper: Arc::clone(member_keeper),
-            configured: handles.config.spread.mode,
-        })
-    }
-
     pub(super) async fn report(&self) -> NodeLoad {
         self.holds.retain_pins(|stream| self.streams.routes().replica(stream).is_some());
         let mut load = NodeLoad {
