@@ -4,13 +4,14 @@
 //! is recorded too.
 
 use std::error::Error as _;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Method, Request, Response};
 use kube_client::client::Body;
 use kube_client::core::Status;
 use kube_client::{Client, Error};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::timeout;
 
@@ -22,20 +23,13 @@ tokio::task_local! {
     static TRACE: Trace;
 }
 
-#[derive(Clone, Default)]
-struct Trace(Arc<Mutex<Calls>>);
+type Trace = Arc<Mutex<Calls>>;
 
 /// Both lists have the oldest first.
 #[derive(Default)]
 struct Calls {
     in_flight: Vec<Call>,
     failed: Vec<Failure>,
-}
-
-impl Trace {
-    fn lock(&self) -> MutexGuard<'_, Calls> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Calls {
@@ -67,7 +61,7 @@ pub(crate) async fn trace<T>(
     work: impl Future<Output = kube_client::Result<T>>,
 ) -> (Option<T>, Option<Failure>) {
     let trace = Trace::default();
-    let ended = TRACE.scope(trace.clone(), timeout(limit, work)).await;
+    let ended = TRACE.scope(Arc::clone(&trace), timeout(limit, work)).await;
     let calls = trace.lock();
     match ended {
         Ok(Ok(result)) => (Some(result), calls.outage_since(0)),
@@ -80,7 +74,7 @@ pub(crate) async fn trace<T>(
 pub(crate) async fn with_outage<T>(work: impl Future<Output = T>) -> (T, Option<Failure>) {
     let trace = TRACE.try_with(Trace::clone).unwrap_or_default();
     let start = trace.lock().failed.len();
-    let result = TRACE.scope(trace.clone(), work).await;
+    let result = TRACE.scope(Arc::clone(&trace), work).await;
     let outage = trace.lock().outage_since(start);
     (result, outage)
 }

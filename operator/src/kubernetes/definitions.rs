@@ -1,12 +1,12 @@
 //! The state of our CRDs on the API server: older than this operator, or being deleted.
 
-use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube_client::api::GetParams;
 use kube_client::core::Request;
 use kube_client::{Api, Client, Resource};
+use parking_lot::RwLock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -74,7 +74,7 @@ async fn compare(client: &Client) -> bool {
             return false;
         }
     };
-    let mut recorded = UNKNOWN_FIELDS.write().unwrap_or_else(PoisonError::into_inner);
+    let mut recorded = UNKNOWN_FIELDS.write();
     if !unknown.is_empty() && *recorded != unknown {
         let missing = unknown.join(", ");
         warn!(missing, "the installed CRDs are older than this operator: upgrade the headwater-crds chart");
@@ -86,7 +86,7 @@ async fn compare(client: &Client) -> bool {
 /// The status without the fields that the installed CRD lacks: server-side apply would reject all of it.
 pub(crate) fn storable_json(kind: &str, status: &impl Serialize) -> Value {
     let (mut status, prefix) = (json!(status), format!("{kind}.status."));
-    let unknown = UNKNOWN_FIELDS.read().unwrap_or_else(PoisonError::into_inner);
+    let unknown = UNKNOWN_FIELDS.read();
     for path in unknown.iter().filter_map(|path| path.strip_prefix(&prefix)) {
         remove(&mut status, path);
     }
@@ -95,7 +95,7 @@ pub(crate) fn storable_json(kind: &str, status: &impl Serialize) -> Value {
 
 /// The status as it would be read back, for comparison with the published one.
 pub(crate) fn storable<S: Serialize + DeserializeOwned>(kind: &str, status: S) -> S {
-    if UNKNOWN_FIELDS.read().unwrap_or_else(PoisonError::into_inner).is_empty() {
+    if UNKNOWN_FIELDS.read().is_empty() {
         return status;
     }
     serde_json::from_value(storable_json(kind, &status)).unwrap_or(status)

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kube_client::api::ListParams;
 use kube_client::{Api, Client, CustomResourceExt as _, Resource};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
@@ -37,10 +37,6 @@ struct Kinds {
     unlisted: BTreeMap<String, u16>,
 }
 
-fn kinds() -> MutexGuard<'static, Kinds> {
-    KINDS.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn crd_name<K: Resource<DynamicType = ()>>() -> String {
     format!("{}.{GROUP}", K::plural(&()))
 }
@@ -62,7 +58,7 @@ pub(crate) fn all() -> [&'static str; 9] {
 
 /// The CRDs that are not installed.
 pub(crate) fn missing() -> Vec<String> {
-    kinds().missing.clone().unwrap_or_default()
+    KINDS.lock().missing.clone().unwrap_or_default()
 }
 
 /// The missing CRDs that every release has had. The operator is not ready without them.
@@ -75,13 +71,13 @@ pub(crate) fn missing_essentials() -> Vec<String> {
 pub(crate) fn forbidden() -> Vec<String> {
     let missing = missing();
     let is_forbidden = |(name, status): &(&String, &u16)| **status == 403 && !missing.contains(name);
-    kinds().unlisted.iter().filter(is_forbidden).map(|(name, _)| name.clone()).collect()
+    KINDS.lock().unlisted.iter().filter(is_forbidden).map(|(name, _)| name.clone()).collect()
 }
 
 /// Whether both discovery and a listing say that the kind does not exist, so that it certainly has no objects.
 pub(crate) fn is_absent<K: Resource<DynamicType = ()>>() -> bool {
     let name = crd_name::<K>();
-    missing().contains(&name) && kinds().unlisted.get(&name) == Some(&404)
+    missing().contains(&name) && KINDS.lock().unlisted.get(&name) == Some(&404)
 }
 
 /// Follows discovery, and logs what is missing. Never returns.
@@ -90,7 +86,7 @@ pub(crate) async fn follow(client: Client) {
     loop {
         match discover(&client).await {
             Ok(missing) => {
-                let before = kinds().missing.replace(missing.clone()).unwrap_or_default();
+                let before = KINDS.lock().missing.replace(missing.clone()).unwrap_or_default();
                 if !missing.is_empty() && (missing != before || logged.elapsed() >= REMINDER) {
                     warn!(missing = missing.join(", "), "CustomResourceDefinitions missing: {RESTORE_CRDS}");
                     logged = Instant::now();
@@ -100,7 +96,7 @@ pub(crate) async fn follow(client: Client) {
             }
             Err(error) => warn!(%error, "the Kubernetes API does not answer"),
         }
-        let is_ready = kinds().missing.is_some() && missing_essentials().is_empty();
+        let is_ready = KINDS.lock().missing.is_some() && missing_essentials().is_empty();
         sleep(if is_ready { POLL } else { UNREADY_POLL }).await;
     }
 }
@@ -117,7 +113,7 @@ async fn discover(client: &Client) -> kube_client::Result<Vec<String>> {
 /// Waits until [`follow`] has seen the StreamCluster CRD, without which no kind can be reconciled.
 pub(crate) async fn until_clusters_are_served() {
     let is_served = |missing: &Vec<String>| !missing.contains(&crd_name::<StreamCluster>());
-    while !kinds().missing.as_ref().is_some_and(is_served) {
+    while !KINDS.lock().missing.as_ref().is_some_and(is_served) {
         sleep(STARTUP_POLL).await;
     }
 }
@@ -130,10 +126,10 @@ where
     while let Err(error) = api.list_metadata(&ListParams::default().limit(1)).await {
         // The watch retries other failures by itself.
         let Some(status @ (403 | 404)) = code(&error) else { break };
-        if kinds().unlisted.insert(crd_name::<K>(), status).is_none() {
+        if KINDS.lock().unlisted.insert(crd_name::<K>(), status).is_none() {
             warn!(kind = %K::kind(&()), error = error_message(&error), "this kind is ignored until its CRD and RBAC are installed");
         }
         sleep(POLL).await;
     }
-    kinds().unlisted.remove(&crd_name::<K>());
+    KINDS.lock().unlisted.remove(&crd_name::<K>());
 }

@@ -244,21 +244,21 @@ pub(crate) struct Observer {
     nodes: AdminClient,
     metrics: Arc<Metrics>,
     holder: String,
-    clusters: std::sync::Mutex<HashMap<ClusterKey, Arc<Mutex<ClusterCache>>>>,
+    clusters: parking_lot::Mutex<HashMap<ClusterKey, Arc<Mutex<ClusterCache>>>>,
 }
 
 impl Observer {
     pub(crate) fn new(client: Client, nodes: AdminClient, metrics: Arc<Metrics>, holder: &str) -> Self {
-        Self { client, nodes, metrics, holder: holder.to_owned(), clusters: std::sync::Mutex::default() }
+        Self { client, nodes, metrics, holder: holder.to_owned(), clusters: parking_lot::Mutex::default() }
     }
 
     fn memory(&self, key: &ClusterKey) -> Arc<Mutex<ClusterCache>> {
-        let mut clusters = self.clusters.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut clusters = self.clusters.lock();
         Arc::clone(clusters.entry(key.clone()).or_default())
     }
 
     fn memories(&self) -> Vec<Arc<Mutex<ClusterCache>>> {
-        self.clusters.lock().unwrap_or_else(std::sync::PoisonError::into_inner).values().map(Arc::clone).collect()
+        self.clusters.lock().values().map(Arc::clone).collect()
     }
 
     /// The last poll of each cluster that is not being polled at this moment.
@@ -269,12 +269,12 @@ impl Observer {
 
     /// Whether a cluster has been polled, and not forgotten since.
     pub(crate) fn knows(&self, key: &ClusterKey) -> bool {
-        self.clusters.lock().unwrap_or_else(std::sync::PoisonError::into_inner).contains_key(key)
+        self.clusters.lock().contains_key(key)
     }
 
     /// Drops what is known of a cluster whose object is gone.
     pub(crate) fn forget(&self, key: &ClusterKey) {
-        let mut clusters = self.clusters.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut clusters = self.clusters.lock();
         clusters.remove(key);
     }
 

@@ -1,13 +1,14 @@
 //! What every reconcile shares.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use k8s_openapi::NamespaceResourceScope;
 use kube_client::core::Resource;
 use kube_client::{Api, Client};
 use kube_runtime::reflector::{ObjectRef, Store};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use headwater_crds::StreamCluster;
@@ -143,14 +144,14 @@ impl Context {
 
     /// Does not recreate the in-memory state of an object that is gone.
     pub(super) fn reset_failures(&self, uid: &str) {
-        if let Some(note) = self.notes.lock().get_mut(uid) {
+        if let Some(note) = self.notes.0.lock().get_mut(uid) {
             note.failures = 0;
         }
     }
 
     /// Drops the in-memory state for an object.
     pub(crate) fn forget(&self, uid: &str) {
-        self.notes.lock().remove(uid);
+        self.notes.0.lock().remove(uid);
     }
 }
 
@@ -212,14 +213,9 @@ pub(crate) struct Note {
 struct Notes(Mutex<HashMap<String, Note>>);
 
 impl Notes {
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Note>> {
-        // A panic elsewhere leaves these plain values usable.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn with<R>(&self, uid: &str, change: impl FnOnce(&mut Note) -> R) -> R {
         let now = Instant::now();
-        let mut notes = self.lock();
+        let mut notes = self.0.lock();
         // Only before the map grows, so that adding many objects stays linear.
         if notes.len() >= NOTES_SWEEP_FROM && notes.len() == notes.capacity() && !notes.contains_key(uid) {
             notes.retain(|_, note| now.duration_since(note.touched) < NOTES_MAX_AGE);
@@ -258,14 +254,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn notes_of_objects_that_are_gone_are_dropped() {
         let notes = Notes::default();
-        notes.lock().reserve(NOTES_SWEEP_FROM);
-        let capacity = notes.lock().capacity();
+        notes.0.lock().reserve(NOTES_SWEEP_FROM);
+        let capacity = notes.0.lock().capacity();
         for n in 0..capacity {
             notes.with(&n.to_string(), |note| note.failures += 1);
         }
         tokio::time::advance(NOTES_MAX_AGE).await;
         notes.with("0", |note| assert_eq!(note.failures, 1));
         notes.with("new", |note| assert_eq!(note.failures, 0));
-        assert_eq!(notes.lock().len(), 2);
+        assert_eq!(notes.0.lock().len(), 2);
     }
 }

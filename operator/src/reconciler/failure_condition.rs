@@ -5,11 +5,11 @@
 
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use kube_client::ResourceExt as _;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -90,16 +90,10 @@ struct Writes {
     failing: HashSet<DynamicRef>,
 }
 
-impl FailureWrites {
-    fn lock(&self) -> MutexGuard<'_, Writes> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// Removes the conditions that this process has set, before it stops. A successor that fails too sets them again, but
 /// after a rollback it may not know the condition, which would then stay for ever.
 pub(crate) async fn withdraw(context: &Context) {
-    let failing = std::mem::take(&mut context.failure_writes.lock().failing);
+    let failing = std::mem::take(&mut context.failure_writes.0.lock().failing);
     let remove = |object: DynamicRef| async move {
         if let Err(error) = Box::pin(write_failure(&context.quick, &object, None)).await {
             debug!(?object, %error, "{RECONCILE_FAILED} not removed");
@@ -111,7 +105,8 @@ pub(crate) async fn withdraw(context: &Context) {
 /// Makes the condition say `failure`, or removes it. Returns false if that must be tried again.
 pub(crate) async fn publish<K: Reported>(context: &Context, object: &K, failure: Option<&Failure>) -> bool {
     let uid = object.uid().unwrap_or_default();
-    let recent = context.failure_writes.lock().recent.get(&uid).filter(|(_, at)| at.elapsed() < CACHE_LAG_MAX).cloned();
+    let recent =
+        context.failure_writes.0.lock().recent.get(&uid).filter(|(_, at)| at.elapsed() < CACHE_LAG_MAX).cloned();
     let shown = recent.as_ref().map_or(object.failure(), |(written, _)| written.as_ref());
     let wanted = failure.map(|failure| failure.condition(object.meta().generation.unwrap_or(0), shown, now()));
     let age = recent.as_ref().map(|(_, at)| at.elapsed());
@@ -120,18 +115,18 @@ pub(crate) async fn publish<K: Reported>(context: &Context, object: &K, failure:
     }
     // A write whose answer is lost may still take effect.
     let target = DynamicRef::of(object);
-    context.failure_writes.lock().recent.remove(&uid);
-    context.failure_writes.lock().failing.insert(target.clone());
+    context.failure_writes.0.lock().recent.remove(&uid);
+    context.failure_writes.0.lock().failing.insert(target.clone());
     if let Err(error) = Box::pin(write_failure(&context.quick, &target, wanted.as_ref())).await {
         debug!(kind = ?K::LABEL, name = object.name_any(), %error, "{RECONCILE_FAILED} not written");
         let is_gone = code(&error) == Some(404);
         if is_gone {
-            context.failure_writes.lock().failing.remove(&target);
+            context.failure_writes.0.lock().failing.remove(&target);
         }
         return is_gone;
     }
     context.metrics.status_written(K::LABEL);
-    let mut writes = context.failure_writes.lock();
+    let mut writes = context.failure_writes.0.lock();
     if wanted.is_none() {
         writes.failing.remove(&target);
     }

@@ -1,11 +1,12 @@
 //! The watch caches that auth files are rendered from, and the clusters whose inputs have changed.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use kube_client::Resource;
 use kube_runtime::reflector::{ObjectRef, Store};
 use kube_runtime::watcher::{self, Event};
+use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::sync::Notify;
 
@@ -131,7 +132,7 @@ impl Inputs {
     fn touch<K: Input>(&self, object: &Guarded<K>) {
         let Ok(object) = &object.0 else { return };
         let key = ClusterKey { namespace: object.cluster_namespace().into(), name: object.cluster_name().into() };
-        self.changed.lock().unwrap_or_else(PoisonError::into_inner).insert(key);
+        self.changed.lock().insert(key);
         self.wake.notify_one();
     }
 
@@ -143,7 +144,7 @@ impl Inputs {
     /// Waits for changes, and returns their clusters.
     pub(crate) async fn changed(&self) -> HashSet<ClusterKey> {
         self.wake.notified().await;
-        std::mem::take(&mut *self.changed.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.changed.lock())
     }
 
     /// The objects of one cluster.

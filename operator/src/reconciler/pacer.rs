@@ -1,8 +1,8 @@
 //! Limits the rate of status writes that change only numbers, however many objects are busy.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// The time between two writes: 120 a minute.
@@ -20,7 +20,7 @@ pub(crate) struct Pacer {
 impl Pacer {
     /// The earliest time for one more write.
     pub(crate) fn reserve(&self) -> Instant {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         let now = Instant::now();
         let used = last.map_or(Duration::ZERO, |(at, used)| used.saturating_sub(now - at)) + SPACING;
         *last = Some((now, used));

@@ -1,11 +1,12 @@
 //! The objects that a controller has yet to be told about.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// A namespace and a name.
@@ -19,12 +20,8 @@ pub(super) struct Pending {
 }
 
 impl Pending {
-    fn lock(&self) -> MutexGuard<'_, BTreeSet<Key>> {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn add(&self, object: &ObjectMeta) {
-        self.lock().insert((object.namespace.clone(), object.name.clone()));
+        self.names.lock().insert((object.namespace.clone(), object.name.clone()));
         self.added.notify_one();
     }
 
@@ -33,7 +30,7 @@ impl Pending {
         // Taking all names at once keeps one that is added again and again from starving the others.
         let batches = futures::stream::unfold(self, |this| async move {
             this.added.notified().await;
-            let names = std::mem::take(&mut *this.lock());
+            let names = std::mem::take(&mut *this.names.lock());
             Some((futures::stream::iter(names), this))
         });
         batches.flatten().map(|(namespace, name)| ObjectMeta { namespace, name, ..ObjectMeta::default() }).boxed()

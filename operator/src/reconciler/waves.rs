@@ -4,11 +4,12 @@
 //! each stream joins again at the step that its Raft log has reached.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::BoxStream;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -55,20 +56,16 @@ pub(crate) struct Waves {
 }
 
 impl Waves {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The objects of a kind that a wave has released, and that need a reconcile.
     pub(crate) fn released(&self, kind: Kind) -> BoxStream<'static, ObjectMeta> {
         let released = Arc::<Pending>::default();
-        self.lock().controllers.insert(kind, Arc::clone(&released));
+        self.state.lock().controllers.insert(kind, Arc::clone(&released));
         released.stream()
     }
 
     /// Counts a stream that is about to change, and returns whether it should do so in a wave.
     pub(crate) fn admits(&self, key: &ClusterKey, uid: &str) -> bool {
-        let state = &mut *self.lock();
+        let state = &mut *self.state.lock();
         state.alone.retain(|_, since| since.elapsed() < ALONE_FOR);
         state.changing.retain(|_, recent| recent.last().is_some_and(|(_, at)| at.elapsed() < CHANGING_FOR));
         let recent = state.changing.entry(key.clone()).or_default();
@@ -81,11 +78,11 @@ impl Waves {
     }
 
     pub(crate) fn is_running(&self, key: &ClusterKey) -> bool {
-        self.lock().running.contains_key(key)
+        self.state.lock().running.contains_key(key)
     }
 
     pub(crate) fn join(&self, key: &ClusterKey, member: Member) {
-        let state = &mut *self.lock();
+        let state = &mut *self.state.lock();
         if !state.running.contains_key(key) {
             state.new.push(key.clone());
             self.started.notify_one();
@@ -95,18 +92,18 @@ impl Waves {
 
     /// Takes a stream out of its wave, because its object has changed or is being reconciled.
     pub(crate) fn leave(&self, uid: &str) {
-        self.lock().running.values_mut().for_each(|members| drop(members.remove(uid)));
+        self.state.lock().running.values_mut().for_each(|members| drop(members.remove(uid)));
     }
 
     /// Waits for waves to start.
     pub(super) async fn started(&self) -> Vec<ClusterKey> {
         self.started.notified().await;
-        std::mem::take(&mut self.lock().new)
+        std::mem::take(&mut self.state.lock().new)
     }
 
     /// A wave's members. `None` ends the wave, and the next stream to join starts another.
     pub(super) fn members(&self, key: &ClusterKey) -> Option<Vec<Arc<Member>>> {
-        let running = &mut self.lock().running;
+        let running = &mut self.state.lock().running;
         let members: Vec<_> = running.get(key)?.values().cloned().collect();
         if members.is_empty() {
             running.remove(key);
@@ -117,7 +114,7 @@ impl Waves {
 
     /// False once the stream has left, even if it has joined again since.
     pub(super) fn has(&self, key: &ClusterKey, member: &Arc<Member>) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         state.running.get(key).and_then(|members| members.get(&member.uid)).is_some_and(|own| Arc::ptr_eq(own, member))
     }
 
@@ -127,14 +124,14 @@ impl Waves {
             return;
         }
         self.leave(&member.uid);
-        if let Some(controller) = self.lock().controllers.get(&member.kind) {
+        if let Some(controller) = self.state.lock().controllers.get(&member.kind) {
             controller.add(&member.object);
         }
     }
 
     /// Like [`Self::release`], and keeps the stream out of waves for a while.
     pub(super) fn expel(&self, key: &ClusterKey, member: &Arc<Member>) {
-        self.lock().alone.insert(member.uid.clone(), Instant::now());
+        self.state.lock().alone.insert(member.uid.clone(), Instant::now());
         self.release(key, member);
     }
 }

@@ -1,10 +1,11 @@
 //! Metrics derived from the status of the watched objects. They are recomputed at each scrape, so a deleted object
 //! disappears from them.
 
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
 use kube_client::Resource;
 use kube_runtime::reflector::Store;
+use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -97,7 +98,7 @@ impl Census {
     where
         K: Resource<DynamicType = ()> + Clone + Send + Sync + 'static,
     {
-        self.kinds.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(move |census: &Self| {
+        self.kinds.lock().push(Box::new(move |census: &Self| {
             for object in objects.state() {
                 if let Some(conditions) = object.0.as_ref().ok().and_then(conditions) {
                     census.count_conditions(kind, conditions);
@@ -107,7 +108,7 @@ impl Census {
     }
 
     pub(crate) fn follow_backups(&self, backups: Store<Guarded<Backup>>) {
-        self.kinds.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(move |census: &Self| {
+        self.kinds.lock().push(Box::new(move |census: &Self| {
             census.backups.set(backups.state().iter().filter_map(|backup| backup.0.as_ref().ok()));
         }));
     }
@@ -117,7 +118,7 @@ impl Census {
         self.conditions.clear();
         self.operations.clear();
         self.expiries.clear();
-        for count in self.kinds.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+        for count in self.kinds.lock().iter() {
             count(self);
         }
         let mut pods = Pods::default();
