@@ -22,21 +22,14 @@ use crate::stream::{StreamSpec, SyncMode};
 const DEFAULT_DUPLICATE_WINDOW_NS: i64 = 120_000_000_000;
 
 /// A duration field that cannot be read.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{field} {why}")]
 pub struct BadDuration {
     /// The field, as in the manifest.
     pub field: &'static str,
     /// What is wrong with it.
     pub why: DurationError,
 }
-
-impl std::fmt::Display for BadDuration {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} {}", self.field, self.why)
-    }
-}
-
-impl std::error::Error for BadDuration {}
 
 /// The default duplicate window for a `maxAge`: 2 minutes, or the age if that is shorter.
 pub fn default_duplicate_window(max_age: &str) -> String {

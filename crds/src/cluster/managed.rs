@@ -1,7 +1,6 @@
 //! The settings of a managed cluster's pods. Defaults are in the accessors, not in the schema.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use kube::KubeSchema;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
@@ -136,16 +135,9 @@ pub struct Resources {
 pub struct Quantity(String);
 
 /// The error for a quantity that is not a number of bytes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not a number of bytes; write one such as 1048576, 1Mi or 1M")]
 pub struct QuantityError(String);
-
-impl fmt::Display for QuantityError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} is not a number of bytes; write one such as 1048576, 1Mi or 1M", self.0)
-    }
-}
-
-impl std::error::Error for QuantityError {}
 
 const BYTE_UNITS: [(&str, u64); 11] = [
     ("Ki", 1 << 10),

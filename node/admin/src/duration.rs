@@ -10,30 +10,21 @@ use headwater_protocol::duration::{HOUR, Syntax, SyntaxError};
 pub struct GoDuration(i64);
 
 /// Why a text is not a duration.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DurationError {
     /// No text.
+    #[error("is empty; write a duration such as 90s or 72h")]
     Empty,
     /// A part does not start with digits.
+    #[error("is not a duration; write a number and a unit, such as 90s or 72h")]
     NumberExpected,
     /// A number is followed by none of `ns us µs ms s m h d`.
+    #[error("has an unknown unit; the units are ns, us, ms, s, m, h and d (a day is 24h)")]
     UnitExpected,
     /// More than 292 years.
+    #[error("is longer than 292 years")]
     TooLong,
 }
-
-impl fmt::Display for DurationError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Empty => "is empty; write a duration such as 90s or 72h",
-            Self::NumberExpected => "is not a duration; write a number and a unit, such as 90s or 72h",
-            Self::UnitExpected => "has an unknown unit; the units are ns, us, ms, s, m, h and d (a day is 24h)",
-            Self::TooLong => "is longer than 292 years",
-        })
-    }
-}
-
-impl std::error::Error for DurationError {}
 
 const MANIFEST: Syntax = Syntax { unit_ns, allows_leading_point: false };
 

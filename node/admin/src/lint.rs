@@ -3,8 +3,6 @@
 //!
 //! A replica is "in motion" from the grant of a new durability until it has completed the switch.
 
-use std::fmt;
-
 use crate::ReplicaRole;
 use crate::observed::{ANSWER_AGE_MAX_MS, GroupView, Observed, ReplicaView, ServerStream};
 use crate::step::{Plan, Step, WaitingOn};
@@ -51,18 +49,13 @@ pub enum Rule {
 }
 
 /// A broken rule, and what breaks it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{rule:?}: {why}")]
 pub struct Violation {
     /// The rule.
     pub rule: Rule,
     /// What breaks it.
     pub why: String,
-}
-
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}: {}", self.rule, self.why)
-    }
 }
 
 /// The plan to follow in place of one that breaks a rule, which is a bug in the planner.

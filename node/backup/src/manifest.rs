@@ -1,6 +1,5 @@
 //! A backup's manifest: a line with the format version and a checksum, and then JSON.
 
-use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -21,7 +20,7 @@ const PARTIAL: &str = "2";
 const ID_BYTES_MAX: usize = 128;
 
 /// A backup's name, which is safe in a path.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, derive_more::Display)]
 pub struct BackupId(pub(crate) String);
 
 impl BackupId {
@@ -48,12 +47,6 @@ impl FromStr for BackupId {
         is_valid
             .then(|| Self(text.to_owned()))
             .ok_or("expected up to 128 letters, digits, '.', '_' or '-', starting with a letter or digit")
-    }
-}
-
-impl fmt::Display for BackupId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }
 

@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 /// One version number for all formats. Each level includes the formats of the levels below it.
-#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize, derive_more::Display)]
 #[serde(transparent)]
 pub struct FormatLevel(u16);
 
@@ -101,12 +101,6 @@ impl FormatLevel {
 impl Default for FormatLevel {
     fn default() -> Self {
         Self::ONE
-    }
-}
-
-impl std::fmt::Display for FormatLevel {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.0.fmt(f)
     }
 }
 

@@ -127,72 +127,51 @@ pub struct OpenFacts {
 }
 
 /// Why a replica must give up its Raft id and rejoin as a learner.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 pub enum RejoinReason {
     /// The directory was wiped.
+    #[display("its directory was wiped")]
     Wiped,
     /// The stream lives in memory only, so it starts empty.
+    #[display("its messages were in memory")]
     InMemory,
     /// Acknowledged entries may be lost: the page cache did not survive, or an fsync failed.
+    #[display("they were not fsynced")]
     UnsyncedConfirmed,
     /// Acknowledged entries may be lost: they were only in the memory of the process.
+    #[display("they were not written to the WAL")]
     UnwrittenConfirmed,
 }
 
-impl std::fmt::Display for RejoinReason {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Wiped => "its directory was wiped",
-            Self::InMemory => "its messages were in memory",
-            Self::UnsyncedConfirmed => "they were not fsynced",
-            Self::UnwrittenConfirmed => "they were not written to the WAL",
-        })
-    }
-}
-
 /// Why a replica needs its peers' data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 pub enum RepairReason {
     /// The Raft log has a corrupt record.
+    #[display("its Raft log has a corrupt record")]
     LogCorrupt,
     /// The checkpoint is missing or corrupt.
+    #[display("its checkpoint is lost or damaged")]
     CheckpointCorrupt,
     /// The blocks do not match the checkpoint.
+    #[display("its blocks do not match its checkpoint")]
     BlocksDiffer,
     /// Entries are missing between the checkpoint and the start of the Raft log.
+    #[display("its checkpoint or its whole directory is missing, or older than the start of its Raft log")]
     LogGap,
     /// The Raft log ends before the checkpoint's index.
+    #[display("its Raft log ends before its checkpoint")]
     LogShort,
 }
 
-impl std::fmt::Display for RepairReason {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::LogCorrupt => "its Raft log has a corrupt record",
-            Self::CheckpointCorrupt => "its checkpoint is lost or damaged",
-            Self::BlocksDiffer => "its blocks do not match its checkpoint",
-            Self::LogGap => "its checkpoint or its whole directory is missing, or older than the start of its Raft log",
-            Self::LogShort => "its Raft log ends before its checkpoint",
-        })
-    }
-}
-
 /// Why a replica must not start at all.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 pub enum RefuseReason {
     /// The disk is older than what peers or the catalog know of it, as after a restore from a volume snapshot.
+    #[display("its disk is older than what its peers know of it")]
     RolledBack,
     /// An R1 stream cannot start from its files, and has no peer to repair it from.
+    #[display("the R1 stream is damaged: {_0}")]
     OnlyCopyDamaged(RepairReason),
-}
-
-impl std::fmt::Display for RefuseReason {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::RolledBack => f.write_str("its disk is older than what its peers know of it"),
-            Self::OnlyCopyDamaged(why) => write!(f, "the R1 stream is damaged: {why}"),
-        }
-    }
 }
 
 /// How to recover a replica.

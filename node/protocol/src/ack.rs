@@ -142,7 +142,8 @@ fn nak_delay(options: &[u8]) -> Option<u64> {
 }
 
 /// The reply subject of a flow control request: `$JS.FC.<stream>.<consumer>.<id>`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
+#[display("{}{stream}.{consumer}.{id}", Self::PREFIX)]
 pub struct FlowSubject<'a> {
     /// The stream's name.
     pub stream: &'a str,
@@ -161,12 +162,6 @@ impl<'a> FlowSubject<'a> {
         let (stream, rest) = std::str::from_utf8(subject).ok()?.strip_prefix(Self::PREFIX)?.split_once('.')?;
         let (consumer, id) = rest.split_once('.')?;
         Some(Self { stream, consumer, id: id.parse().ok()? })
-    }
-}
-
-impl std::fmt::Display for FlowSubject<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}{}.{}.{}", Self::PREFIX, self.stream, self.consumer, self.id)
     }
 }
 

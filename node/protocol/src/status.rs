@@ -7,7 +7,8 @@ use std::borrow::Cow;
 use crate::headers::HeaderBuilder;
 
 /// A status line, `NATS/1.0 <code> <text>`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{code} {text}")]
 pub struct Status {
     /// The number, as in HTTP.
     pub code: u16,
@@ -29,12 +30,6 @@ impl Status {
     /// The header block, to be extended.
     pub fn builder(&self) -> HeaderBuilder {
         HeaderBuilder::status(self.code, &self.text)
-    }
-}
-
-impl std::fmt::Display for Status {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} {}", self.code, self.text)
     }
 }
 

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 use std::error::Error;
-use std::fmt;
 
 use bytes::Bytes;
 use headwater_core::ids::{LogIndex, RaftNodeId, Term};
@@ -15,7 +14,8 @@ use openraft::raft::responder::Responder;
 use serde::{Deserialize, Serialize};
 
 /// The application's part of a log entry: one encoded frame of a stream, or one encoded catalog command.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, derive_more::Display)]
+#[display("command of {} bytes", _0.len())]
 pub struct Command(pub Bytes);
 
 /// Recognized by its address, so no real command can be mistaken for it.
@@ -32,21 +32,10 @@ impl Command {
     }
 }
 
-impl fmt::Display for Command {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "command of {} bytes", self.0.len())
-    }
-}
-
 /// The result of applying an entry. Empty for streams.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, derive_more::Display)]
+#[display("reply of {} bytes", _0.len())]
 pub struct Reply(pub Bytes);
-
-impl fmt::Display for Reply {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "reply of {} bytes", self.0.len())
-    }
-}
 
 type Callback<T> = Box<dyn FnOnce(Option<T>) + Send>;
 

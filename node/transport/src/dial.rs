@@ -77,16 +77,12 @@ pub(super) struct Dialer {
 }
 
 /// How one dial ended without a link.
+#[derive(derive_more::From)]
 enum NoLink {
     /// The target is this very node, or a node that is linked already.
     NotNeeded,
+    #[from]
     Failed(HandshakeError),
-}
-
-impl From<HandshakeError> for NoLink {
-    fn from(error: HandshakeError) -> NoLink {
-        NoLink::Failed(error)
-    }
 }
 
 impl From<io::Error> for NoLink {

@@ -1,7 +1,5 @@
 //! Compares an object with its schema, and finds every unknown field and wrong type in one pass.
 
-use std::fmt;
-
 use headwater_protocol::subject::likely_mistake;
 use serde_json::Value as Schema;
 use serde_yaml::{Mapping, Value};
@@ -13,7 +11,8 @@ use crate::parse::{Data, Node};
 const SIMILARITY_MIN: f64 = 0.7;
 
 /// A remark on one field.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
+#[display("{field}: {message} (line {line})")]
 pub struct Finding {
     /// What was found.
     pub kind: FindingKind,
@@ -34,12 +33,6 @@ pub enum FindingKind {
     Invalid,
     /// The object is usable, but may not be what its author meant.
     Warning,
-}
-
-impl fmt::Display for Finding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {} (line {})", self.field, self.message, self.line)
-    }
 }
 
 impl Object {

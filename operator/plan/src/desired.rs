@@ -21,18 +21,13 @@ use crate::tenancy::Member as _;
 use crate::wire::Owner;
 
 /// One thing wrong with a manifest.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{field}: {message}")]
 pub struct Problem {
     /// Path of the field, as in the manifest.
     pub field: String,
     /// What is wrong, and how to fix it.
     pub message: String,
-}
-
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.field, self.message)
-    }
 }
 
 /// Everything wrong with a manifest; never empty.

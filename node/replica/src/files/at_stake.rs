@@ -1,6 +1,5 @@
 //! Finds the messages that a stream would lose with the pages that keep it from opening.
 
-use std::fmt;
 use std::path::Path;
 
 use headwater_core::ids::StreamSeq;
@@ -12,9 +11,11 @@ use headwater_storage::checkpoint::Checkpoint;
 use headwater_storage::disk::Disk;
 
 /// Messages that may be in unreadable pages, and that the stream or its dead letters still need.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
 pub(crate) enum AtStake {
+    #[display("no messages")]
     Nothing,
+    #[display("up to {} (sequences {first} to {last})", counted(count, "message"))]
     Messages { count: u64, first: StreamSeq, last: StreamSeq },
 }
 
@@ -31,16 +32,5 @@ impl AtStake {
             Some((first, last)) => Self::Messages { count: kept.iter().map(SeqSet::len).sum(), first, last },
             None => Self::Nothing,
         })
-    }
-}
-
-impl fmt::Display for AtStake {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Nothing => f.write_str("no messages"),
-            Self::Messages { count, first, last } => {
-                write!(f, "up to {} (sequences {first} to {last})", counted(count, "message"))
-            }
-        }
     }
 }

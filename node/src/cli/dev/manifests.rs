@@ -1,7 +1,6 @@
 //! Validates the manifests of `headwater dev`. Every problem is reported with its file, object and field.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::fmt;
 
 use headwater_admin::lists::capped;
 use headwater_crds::{Consumer, GROUP, KeyValue, ObjectStore, Stream, VERSION};
@@ -39,7 +38,8 @@ pub(crate) struct Manifests {
 }
 
 /// An error or a note about a file.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, derive_more::Display)]
+#[display("{place}: {text}")]
 pub(crate) struct Remark {
     pub(crate) place: String,
     #[serde(rename = "message")]
@@ -52,12 +52,6 @@ pub(crate) struct Remark {
 impl Remark {
     pub(crate) fn severity(&self) -> &'static str {
         if self.is_error { "error" } else { "note" }
-    }
-}
-
-impl fmt::Display for Remark {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.place, self.text)
     }
 }
 

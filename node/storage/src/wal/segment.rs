@@ -42,7 +42,7 @@ const RECYCLED_AT: usize = 44;
 pub(crate) const HEADER_BYTES: usize = 44;
 
 /// The number of a segment. Each new segment of a WAL gets the next one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 pub struct SegmentSeq(u64);
 
 impl SegmentSeq {
@@ -67,12 +67,6 @@ impl SegmentSeq {
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
-    }
-}
-
-impl std::fmt::Display for SegmentSeq {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        std::fmt::Display::fmt(&self.0, f)
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use kube_client::core::ObjectMeta;
 use serde_json::{Value, json};
@@ -26,18 +25,13 @@ const CAUSES_MAX: usize = 5;
 const UNSEEN: &str = "the operator has yet to see the newest spec";
 
 /// Objects that are in the same state for the same reason.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
+#[display("{}: {message}", some_of(names))]
 pub(super) struct Cause {
     reason: String,
     /// That of the first object. The others' may differ in their numbers.
     message: String,
     names: Vec<String>,
-}
-
-impl fmt::Display for Cause {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", some_of(&self.names), self.message)
-    }
 }
 
 /// The replicas on one pod.

@@ -1,14 +1,13 @@
 //! Which acknowledged messages each fault can lose: the table in `docs/durability.md`.
 
-use std::fmt;
-
 use headwater_crds::{GoDuration, SyncMode};
 
 use crate::wire::Durability;
 
 /// What decides a stream's losses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 #[non_exhaustive]
+#[display("R{replicas} {}", self.promise())]
 pub struct Guarantee {
     pub durability: Durability,
     pub replicas: usize,
@@ -78,12 +77,6 @@ impl Guarantee {
             (SyncMode::NoWait, Fault::ProcessCrash) => "what no node had written",
         };
         text.to_owned()
-    }
-}
-
-impl fmt::Display for Guarantee {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "R{} {}", self.replicas, self.promise())
     }
 }
 

@@ -6,8 +6,6 @@
 //! The observation is the planner's own, after [`super::Trial::aim`]. So the rules do not check which pods that
 //! function marks as broken or outdated.
 
-use std::fmt;
-
 use headwater_crds::ReplicaRole;
 
 use super::operation::Operation;
@@ -43,18 +41,13 @@ pub enum RollRule {
 }
 
 /// A broken rule, and what breaks it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{rule:?}: {why}")]
 pub struct RollViolation {
     /// The rule.
     pub rule: RollRule,
     /// What breaks it.
     pub why: String,
-}
-
-impl fmt::Display for RollViolation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}: {}", self.rule, self.why)
-    }
 }
 
 /// Checks a decision against every rule. `recorded` is the operation that was passed to the planner.

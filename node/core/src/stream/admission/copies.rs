@@ -26,7 +26,7 @@ const UNLOGGED_MAX: u64 = 1 << 20;
 const SUMMED_BYTES_MAX: usize = 256 << 10;
 
 /// The progress of copying, including the entries in flight.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Copies {
     cursors: BTreeMap<OriginId, Cursor>,
     pub(super) letters: Received,
@@ -42,15 +42,7 @@ pub(super) struct Copies {
 
 impl Copies {
     pub(super) fn new(state: &StreamState) -> Self {
-        let (last_ts, first_seq) = (state.last_ts(), state.first_seq());
-        Self {
-            cursors: BTreeMap::new(),
-            letters: Received::default(),
-            last_ts,
-            first_seq,
-            is_open: false,
-            summed_bytes: 0,
-        }
+        Self { last_ts: state.last_ts(), first_seq: state.first_seq(), ..Self::default() }
     }
 
     pub(super) fn rewind(&mut self, to: Timestamp) {

@@ -23,17 +23,12 @@ const ENTRIES_PER_UNIT: u64 = 32;
 type Summarized = (Arc<BlockSummary>, RangeInclusive<StreamSeq>);
 
 /// Why a query has no result yet.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, derive_more::From)]
 pub(in crate::stream) enum Halt {
     /// The budget is spent.
     Yield,
+    #[from]
     Index(Unavailable),
-}
-
-impl From<Unavailable> for Halt {
-    fn from(why: Unavailable) -> Self {
-        Self::Index(why)
-    }
 }
 
 /// Where a forward step starts.
