@@ -18,6 +18,9 @@
 //! Otherwise the replica waits: a silent or damaged replica may hold the most up-to-date log. If that one never
 //! returns, an administrator can force a [recovery](crate::regroup). The damaged voter of a pair can instead be
 //! [refilled](crate::refill). `node/replica/src/set/rejoin.rs` polls the peers and carries out the steps.
+//!
+//! Two more conditions apply. No replica resumes while a peer still leads a quorum (`confirm_resume`). During a
+//! membership change, a voter rejoins only once a leader has kept a quorum without it ([`decide_by_leader`]).
 
 #[doc(hidden)]
 pub mod poll;

@@ -7,7 +7,7 @@
 //! A prediction never changes the layout, and it can be wrong: the log may be truncated, an entry may be void (have
 //! no effect), or the block may be sealed before it is full. The run then ends, and the next job *recalls* the payloads
 //! beyond the end of the newest block, which copies them into the WAL, before it writes there. Later blocks have only
-//! the WAL's name so far, and are left to it.
+//! the WAL's name so far and need no recall: the WAL keeps those files, and the store creates new ones.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -174,7 +174,8 @@ impl StreamStore {
         need: Need,
         is_cached: bool,
     ) -> Sideloads {
-        // A lease is a file in the WAL's directory. Failing to link it would also end sideloading for all streams.
+        // An in-memory stream's payloads must not reach the disk, and a lease is a file in the WAL's directory. Failing
+        // to link that file to the stream's block would also end sideloading for all streams.
         if wal.withholds() {
             return Sideloads::default();
         }

@@ -4,10 +4,12 @@
 //! The store predicts those places (`blocks/sideload.rs`), and *leases* each block to the WAL. Three rules keep a
 //! reference valid for as long as a crash can leave it live:
 //!
-//! 1. The payload is written before its reference, and a sync covers it before the segment (`references.rs`).
+//! 1. The payload is written before its reference, and each WAL sync fsyncs the block before the segment. A power loss
+//!    can leave a reference without its payload, but only an unsynced one, which recovery truncates (`references.rs`).
 //! 2. The WAL has its own hard *link* to the file (`link.rs`), so deleting the block does not delete the payload.
 //! 3. Before the store truncates a block or puts other bytes there, it *recalls* the payloads: the WAL copies them into
-//!    ordinary records (`recall.rs`).
+//!    ordinary records and syncs those (`recall.rs`). This also happens at each restart (`recall_beyond`), because
+//!    opening a store truncates its newest block at the checkpoint.
 //!
 //! The file of a new block begins under the WAL's name, and a flush job adds the store's ([`Lease::link_to`]). An
 //! existing block takes payloads only once a job has added the WAL's ([`Lease::link_from`]). The link is then *shared*.

@@ -3,13 +3,14 @@
 //! An fsync covers everything before it. So if the first invalid record was never written completely, nothing from
 //! there on was fsynced, and truncating it loses nothing that was acknowledged as durable. (Replicas that acknowledge
 //! before the fsync detect their losses by other means; see `replica_file.rs`.) Otherwise the record was corrupted
-//! later, and it and all that follow may have been acknowledged. `doubts.rs` records the groups that this affects.
+//! later, and it and all that follow may have been acknowledged. They are truncated too, but the affected groups are
+//! saved first (`doubts.rs`). Their members then vote only for a log that has the lost entries, if any voter has them.
 //!
 //! Which case applies is inferred from the bytes. An interrupted write leaves whole sectors as they were: zeros, or
 //! stale bytes in a recycled file. A record counts as complete if one changed byte explains its checksum (`repaired`),
 //! or if none of its sectors can be such a leftover (`is_torn`). Corruption that looks like a leftover goes undetected
-//! here. The scan (`scan.rs`) still catches it if a later record proves that it was fsynced, or if valid records follow
-//! and the page cache survived.
+//! here, and can lose acknowledged records. The scan (`scan.rs`) still refuses to open the WAL if a later record proves
+//! that the invalid one was fsynced, or if valid records follow and the page cache survived.
 //!
 //! The *salt* is a random number in every record header, which differs for each use of a segment file. The
 //! byte offsets below are those of the header's fields in `record.rs`.
@@ -158,7 +159,7 @@ impl<'a, 'f> Tail<'a, 'f> {
             Parsed::Nothing | Parsed::Bad { .. } => None,
         };
         // Stale bytes in the padding show that the record's last sector was never written. If that sector holds one byte
-        // of the record, a changed byte explains the checksum too.
+        // of the record, a changed byte would explain the checksum of this torn write, so no such repair is tried.
         if let Some(len) = self.stated_len(at)?
             && self.read(at + len as u64, padded(len) - len)?.is_none_or(is_blank)
         {
