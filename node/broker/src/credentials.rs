@@ -1,7 +1,6 @@
 //! Client authentication: the users of `--auth-file`, and the check of a CONNECT against them.
 
 use std::collections::{BTreeMap, HashMap};
-use std::fmt;
 use std::sync::{Arc, LazyLock};
 
 use headwater_core::account::permissions::{Access, Permissions, Rules};
@@ -107,6 +106,9 @@ enum Secret {
 }
 
 /// A parsed auth file: the accepted credentials, and the identity that each grants.
+#[derive(derive_more::Debug)]
+// Prints no field, because they hold secrets.
+#[debug("Credentials {{ .. }}")]
 pub struct Credentials {
     revision: Option<u64>,
     token: Option<(Secret, Arc<Identity>)>,
@@ -121,13 +123,6 @@ pub struct Credentials {
     known: Mutex<HashMap<String, hmac::Tag>>,
     /// Allows one bcrypt check at a time, because each takes a core for 100 ms or more.
     checking: Semaphore,
-}
-
-/// Prints no field, because they hold secrets.
-impl fmt::Debug for Credentials {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Credentials").finish_non_exhaustive()
-    }
 }
 
 impl Credentials {

@@ -6,7 +6,6 @@
 //!
 //! Sessions without TLS therefore pay nothing for it, and handshakes delay no stream.
 
-use std::fmt;
 use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -51,16 +50,12 @@ pub enum Handshake {
 pub(super) type PeerCertificate = Arc<OnceLock<Vec<u8>>>;
 
 /// The certificate that the node presents to clients, and whether it requires one from them.
+#[derive(derive_more::Debug)]
+// Prints no field, because the configuration holds a private key.
+#[debug("ClientTls {{ .. }}")]
 pub struct ClientTls {
     config: Arc<ServerConfig>,
     pub asks_for_certificates: bool,
-}
-
-/// Prints no field, because the configuration holds a private key.
-impl fmt::Debug for ClientTls {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ClientTls").finish_non_exhaustive()
-    }
 }
 
 impl ClientTls {

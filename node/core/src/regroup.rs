@@ -80,13 +80,7 @@ pub struct Names(pub Vec<NodeName>);
 
 impl std::fmt::Display for Names {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        for (at, name) in self.0.iter().enumerate() {
-            if at > 0 {
-                f.write_str(" and ")?;
-            }
-            write!(f, "{name}")?;
-        }
-        Ok(())
+        f.write_str(&self.0.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and "))
     }
 }
 

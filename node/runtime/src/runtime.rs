@@ -1,15 +1,14 @@
 //! Tokio's runtimes. A simulation has only one, so a handle also names the simulated thread that it stands for.
 
-use std::ops::Deref;
-
 pub use tokio::runtime::*;
 use tokio::task::JoinHandle;
 
 use crate::sim::{self, OnThread};
 
 /// See [`tokio::runtime::Handle`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, derive_more::Deref)]
 pub struct Handle {
+    #[deref]
     runtime: tokio::runtime::Handle,
     thread: Option<usize>,
 }
@@ -47,13 +46,5 @@ impl Handle {
 impl From<tokio::runtime::Handle> for Handle {
     fn from(runtime: tokio::runtime::Handle) -> Self {
         Self { runtime, thread: None }
-    }
-}
-
-impl Deref for Handle {
-    type Target = tokio::runtime::Handle;
-
-    fn deref(&self) -> &Self::Target {
-        &self.runtime
     }
 }

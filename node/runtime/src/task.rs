@@ -1,7 +1,6 @@
 //! Tokio's tasks, which a simulator can suspend and kill.
 
 use std::future::poll_fn;
-use std::ops::{Deref, DerefMut};
 
 use tokio::sync::oneshot;
 pub use tokio::task::*;
@@ -26,6 +25,7 @@ pub fn spawn_blocking<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'stati
 
 /// See [`tokio::task::JoinSet`].
 #[doc(hidden)]
+#[derive(derive_more::Deref, derive_more::DerefMut)]
 pub struct JoinSet<T>(tokio::task::JoinSet<T>);
 
 impl<T: Send + 'static> JoinSet<T> {
@@ -42,20 +42,6 @@ impl<T: Send + 'static> JoinSet<T> {
     pub fn spawn_on(&mut self, future: impl Future<Output = T> + Send + 'static, runtime: &Handle) -> AbortHandle {
         let _entered = runtime.enter();
         self.spawn(future)
-    }
-}
-
-impl<T> Deref for JoinSet<T> {
-    type Target = tokio::task::JoinSet<T>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.0
-    }
-}
-
-impl<T> DerefMut for JoinSet<T> {
-    fn deref_mut(&mut self) -> &mut Self::Target {
-        &mut self.0
     }
 }
 

@@ -13,8 +13,6 @@
 //! Each line is one part of the [handshake](super::hello), which then continues as between nodes without a secret.
 //! Later traffic is protected only by [TLS](super::tls).
 
-use std::fmt;
-
 use headwater_credentials::credential_file::{BOM, credentials, explain};
 use ring::hmac;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -49,16 +47,12 @@ pub enum InvalidSecret {
 }
 
 /// The shared secrets of a cluster's nodes.
+#[derive(derive_more::Debug)]
+// Prints no key material.
+#[debug("ClusterSecret {{ .. }}")]
 pub struct ClusterSecret {
     /// Two nodes need one in common.
     keys: Vec<hmac::Key>,
-}
-
-/// Prints no key material.
-impl fmt::Debug for ClusterSecret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ClusterSecret").finish_non_exhaustive()
-    }
 }
 
 impl ClusterSecret {

@@ -4,7 +4,6 @@
 //! CA and carry the name that all nodes of the cluster share, which distinguishes it from a client certificate of the
 //! same CA.
 
-use std::fmt;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -45,18 +44,14 @@ impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Duplex for T {}
 pub type Socket = Box<dyn Duplex>;
 
 /// This node's certificate, and the CAs that it trusts.
+#[derive(derive_more::Debug)]
+// Prints no fields, because they hold a private key.
+#[debug("PeerCertificates {{ .. }}")]
 pub struct PeerCertificates {
     acceptor: TlsAcceptor,
     connector: TlsConnector,
     /// The DER of its own certificate.
     own: rustls::pki_types::CertificateDer<'static>,
-}
-
-/// Prints no fields, because they hold a private key.
-impl fmt::Debug for PeerCertificates {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PeerCertificates").finish_non_exhaustive()
-    }
 }
 
 impl PeerCertificates {

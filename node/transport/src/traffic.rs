@@ -3,7 +3,6 @@
 //! A reader or writer counts frames by itself, and adds them to the peer's total once for each read or write.
 
 use std::collections::BTreeMap;
-use std::ops::Add;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -16,7 +15,7 @@ use super::frame::Role;
 const PEERS_REMEMBERED: usize = 1024;
 
 /// A number of messages, and their bytes.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, derive_more::Add)]
 pub struct Tally {
     pub msgs: u64,
     pub bytes: u64,
@@ -37,28 +36,11 @@ impl Tally {
     }
 }
 
-impl Add for Tally {
-    type Output = Tally;
-
-    #[inline]
-    fn add(self, other: Tally) -> Tally {
-        Tally { msgs: self.msgs + other.msgs, bytes: self.bytes + other.bytes }
-    }
-}
-
 /// Counts in both directions, since the start of the node.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, derive_more::Add)]
 pub struct Traffic {
     pub sent: Tally,
     pub received: Tally,
-}
-
-impl Add for Traffic {
-    type Output = Traffic;
-
-    fn add(self, other: Traffic) -> Traffic {
-        Traffic { sent: self.sent + other.sent, received: self.received + other.received }
-    }
 }
 
 /// One peer's total, which its links share. No other lock is taken while this one is held.

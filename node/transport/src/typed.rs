@@ -1,7 +1,6 @@
 //! The transport for code that also handles Raft ids.
 
 use std::io;
-use std::ops::Deref;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +11,7 @@ use crate::{Asked, Kind, RequestError, Socket, Transport, Unreachable};
 
 /// A [`Transport`] that cannot be given a member's Raft id in place of its node. Each method here shadows the one of
 /// the same name, and the others are reached through `Deref`.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Deref)]
 pub struct NodeTransport(Transport);
 
 impl NodeTransport {
@@ -103,14 +102,6 @@ impl NodeTransport {
     #[inline]
     pub fn hang_up(&self, from: NodeId) {
         self.0.hang_up(from.untyped());
-    }
-}
-
-impl Deref for NodeTransport {
-    type Target = Transport;
-
-    fn deref(&self) -> &Transport {
-        &self.0
     }
 }
 

@@ -41,7 +41,8 @@ const ANSWER_BYTES_MAX: usize = 32 << 20;
 const RAW_ANSWER_BYTES_MAX: usize = 160 << 20;
 
 /// The bearer token of the admin API. It never appears in logs.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("AdminToken(..)")]
 pub struct AdminToken(String);
 
 impl AdminToken {
@@ -89,12 +90,6 @@ impl AdminToken {
 #[error("{0}")]
 #[non_exhaustive]
 pub struct InvalidTokenFile(String);
-
-impl std::fmt::Debug for AdminToken {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("AdminToken(..)")
-    }
-}
 
 /// One node and where its admin API is.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]

@@ -250,7 +250,7 @@ impl Work<'_> {
         }
         let mut object = Mapping::new();
         object.insert("apiVersion".into(), format!("{}/{}", headwater_crds::GROUP, headwater_crds::VERSION).into());
-        object.insert("kind".into(), kind.name().into());
+        object.insert("kind".into(), kind.to_string().into());
         object.insert("metadata".into(), metadata.into());
         object.insert("spec".into(), spec.into());
         let object = Value::Mapping(object);
@@ -337,11 +337,9 @@ impl Work<'_> {
                     self.copy(kind, place, key, GoDuration::from_nanos(ns).to_string().into(), &mut spec)
                 }
                 Conversion::Invalid(why) => self.problem(place, &field, why.to_owned()),
-                Conversion::Unknown => self.problem(
-                    place,
-                    &field,
-                    format!("is not a field of NACK's {}; correct or remove it", kind.name()),
-                ),
+                Conversion::Unknown => {
+                    self.problem(place, &field, format!("is not a field of NACK's {kind}; correct or remove it"))
+                }
             }
         }
         if !spec.contains_key("mirror") && spec.shift_remove("mirrorDirect").is_some() {
@@ -393,7 +391,7 @@ impl Work<'_> {
                 None => self.problem(
                     place,
                     &format!("{field}.{key}"),
-                    format!("is not a field of NACK's {}; correct or remove it", kind.name()),
+                    format!("is not a field of NACK's {kind}; correct or remove it"),
                 ),
             }
         }

@@ -144,7 +144,7 @@ impl Context {
 
     /// Does not recreate the in-memory state of an object that is gone.
     pub(super) fn reset_failures(&self, uid: &str) {
-        if let Some(note) = self.notes.0.lock().get_mut(uid) {
+        if let Some((note, _)) = self.notes.0.lock().get_mut(uid) {
             note.failures = 0;
         }
     }
@@ -167,7 +167,7 @@ pub(crate) struct Refused {
 }
 
 /// The in-memory state for one object between reconciles.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Note {
     /// When this process last wrote its status.
     pub(crate) status_written: Option<Instant>,
@@ -206,11 +206,11 @@ pub(crate) struct Note {
     pub(crate) deletion_seen: Option<Instant>,
     /// The nodes whose earlier recoveries still lack their events, so that their last one must stay out of the status.
     pub(crate) unreported_recoveries: Vec<String>,
-    touched: Instant,
 }
 
+/// Each note with the time of its last use.
 #[derive(Default)]
-struct Notes(Mutex<HashMap<String, Note>>);
+struct Notes(Mutex<HashMap<String, (Note, Instant)>>);
 
 impl Notes {
     fn with<R>(&self, uid: &str, change: impl FnOnce(&mut Note) -> R) -> R {
@@ -218,31 +218,10 @@ impl Notes {
         let mut notes = self.0.lock();
         // Only before the map grows, so that adding many objects stays linear.
         if notes.len() >= NOTES_SWEEP_FROM && notes.len() == notes.capacity() && !notes.contains_key(uid) {
-            notes.retain(|_, note| now.duration_since(note.touched) < NOTES_MAX_AGE);
+            notes.retain(|_, (_, touched)| now.duration_since(*touched) < NOTES_MAX_AGE);
         }
-        let note = notes.entry(uid.to_owned()).or_insert_with(|| Note {
-            status_written: None,
-            write_slot: None,
-            failures: 0,
-            refusal: None,
-            applied: None,
-            step_refused: None,
-            leave_refused: None,
-            scaling_delayed: None,
-            volume_refusals: Vec::new(),
-            replace_blocked: None,
-            wait_reported: None,
-            test_writes: Vec::new(),
-            other_operator: None,
-            is_settled: false,
-            fingerprint: None,
-            idle: None,
-            is_edited: false,
-            deletion_seen: None,
-            unreported_recoveries: Vec::new(),
-            touched: now,
-        });
-        note.touched = now;
+        let (note, touched) = notes.entry(uid.to_owned()).or_insert_with(|| (Note::default(), now));
+        *touched = now;
         change(note)
     }
 }

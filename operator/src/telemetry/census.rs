@@ -54,7 +54,8 @@ struct CertificateLabels {
 type Counter = Box<dyn Fn(&Census) + Send>;
 
 /// The watch caches, and the gauges computed from them.
-#[derive(Default)]
+#[derive(Default, derive_more::Debug)]
+#[debug("Census(..)")]
 pub(crate) struct Census {
     kinds: Mutex<Vec<Counter>>,
     clusters: OnceLock<Store<Guarded<StreamCluster>>>,
@@ -63,12 +64,6 @@ pub(crate) struct Census {
     pods: Family<PodLabels, Gauge>,
     expiries: Family<CertificateLabels, Gauge>,
     backups: BackupGauges,
-}
-
-impl std::fmt::Debug for Census {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Census(..)")
-    }
 }
 
 impl Census {

@@ -5,7 +5,6 @@ mod activity;
 mod close_reason;
 mod dismissal;
 
-use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
@@ -38,6 +37,9 @@ const ASYNC_INFO: u8 = 8;
 const GREETED: u8 = 16;
 
 /// Shared state of one client connection.
+#[derive(derive_more::Debug)]
+// Subscriptions point back here, so only the id is printed.
+#[debug("Conn {{ id: {id:?}, .. }}")]
 pub(crate) struct Conn {
     pub(crate) id: u64,
     pub(crate) is_websocket: bool,
@@ -64,13 +66,6 @@ pub(crate) struct Conn {
     pub(crate) stop: CancellationToken,
     /// See [`Conn::router`].
     global: Router,
-}
-
-/// Subscriptions point back here, so only the id is printed.
-impl fmt::Debug for Conn {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Conn").field("id", &self.id).finish_non_exhaustive()
-    }
 }
 
 impl Conn {

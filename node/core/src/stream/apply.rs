@@ -371,18 +371,14 @@ impl StreamState {
 }
 
 /// An entry that is partly applied.
+#[derive(derive_more::Debug)]
+#[debug("Applying {{ at: {at:?}, .. }}")]
 pub(super) struct Applying {
     at: LogPosition,
     pub(super) before: Summary,
     outcome: Outcome,
     steps: Steps,
     done: Done,
-}
-
-impl std::fmt::Debug for Applying {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Applying").field("at", &self.at).finish_non_exhaustive()
-    }
 }
 
 /// What an entry has done so far.

@@ -1,8 +1,6 @@
 //! Estimates of the memory that a stream's state takes, for an administrator who looks for the cause of pressure, and
 //! for a restore or a new replica that must fit.
 
-use std::ops::Add;
-
 use super::StreamState;
 use super::image::{Outline, id_copy_bytes, outline};
 use crate::codec::DecodeError;
@@ -35,7 +33,7 @@ pub struct MemoryUse {
 }
 
 /// What one more replica of a stream would need of its node's memory, in bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, derive_more::Add)]
 #[non_exhaustive]
 pub struct Footprint {
     /// What it would use.
@@ -49,14 +47,6 @@ impl Footprint {
     pub fn leaves_writes_on(self, node: Reading) -> bool {
         let needed = node.used.saturating_add(self.used).saturating_add(self.headroom);
         Pressure::Normal.next(needed, node.limit).admits(Growth::Message)
-    }
-}
-
-impl Add for Footprint {
-    type Output = Self;
-
-    fn add(self, other: Self) -> Self {
-        Self { used: self.used + other.used, headroom: self.headroom + other.headroom }
     }
 }
 

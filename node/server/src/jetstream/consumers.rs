@@ -41,6 +41,14 @@ pub(crate) struct ConsumerApi {
     pub(crate) catch_up: Arc<CatchUp>,
 }
 
+/// A request about the consumers of one stream.
+struct Call<'a> {
+    account: &'a Account,
+    route: &'a ApiRoute<'a>,
+    stream: &'a str,
+    payload: &'a [u8],
+}
+
 impl ConsumerApi {
     /// Executes a consumer request.
     pub(super) async fn serve(
@@ -59,20 +67,21 @@ impl ConsumerApi {
                 memory.reserve(replica.read(|view| config_bytes(view, consumer))).await?;
             }
         }
+        let call = |stream| Call { account, route, stream, payload };
         match route {
             R::ConsumerCreate { stream, .. } | R::ConsumerDurableCreate { stream, .. } => {
                 Box::pin(self.create(account, route, stream, payload)).await
             }
-            R::ConsumerNames { stream } => self.names(account, route, stream, payload, memory).await,
-            R::ConsumerList { stream } => self.list(account, route, stream, payload, memory).await,
+            R::ConsumerNames { stream } => self.names(&call(stream), memory).await,
+            R::ConsumerList { stream } => self.list(&call(stream), memory).await,
             R::ConsumerInfo { stream, consumer } if unmatched_pending::is_requested(payload) => {
                 self.unmatched_pending(account, route, stream, consumer).await
             }
-            R::ConsumerInfo { stream, consumer } => self.info(account, route, stream, consumer, payload).await,
-            R::ConsumerDelete { stream, consumer } => self.delete(account, route, stream, consumer, payload).await,
-            R::ConsumerPause { stream, consumer } => self.pause(account, route, stream, consumer, payload).await,
-            R::ConsumerReset { stream, consumer } => self.reset(account, route, stream, consumer, payload).await,
-            R::ConsumerUnpin { stream, consumer } => self.unpin(account, route, stream, consumer, payload),
+            R::ConsumerInfo { stream, consumer } => self.info(&call(stream), consumer).await,
+            R::ConsumerDelete { stream, consumer } => self.delete(&call(stream), consumer).await,
+            R::ConsumerPause { stream, consumer } => self.pause(&call(stream), consumer).await,
+            R::ConsumerReset { stream, consumer } => self.reset(&call(stream), consumer).await,
+            R::ConsumerUnpin { stream, consumer } => self.unpin(&call(stream), consumer),
             _ => Err(error::BAD_REQUEST),
         }
     }
@@ -93,34 +102,20 @@ impl ConsumerApi {
         replica.read(|view| view.state.consumers().id_of(consumer)).map(drop).ok_or_else(|| missing(&replica))
     }
 
-    async fn names(
-        &self,
-        account: &Account,
-        route: &ApiRoute<'_>,
-        stream: &str,
-        payload: &[u8],
-        memory: &mut ReplyMemory<'_>,
-    ) -> Answer {
-        let request: ConsumerListRequest = parse_optional_body(payload)?;
-        let replica = leader_of(&self.meta, &self.streams, account, stream)?;
+    async fn names(&self, call: &Call<'_>, memory: &mut ReplyMemory<'_>) -> Answer {
+        let request: ConsumerListRequest = parse_optional_body(call.payload)?;
+        let replica = leader_of(&self.meta, &self.streams, call.account, call.stream)?;
         loop {
             let (page, names) = page_of_names(&replica, &request, NAMES_LIMIT);
             if let Some(consumers) = memory.reserve_or_drop(pages::bytes_of_names(&names), names).await? {
-                return ok(route, &ConsumerNamesResponse { page, consumers });
+                return ok(call.route, &ConsumerNamesResponse { page, consumers });
             }
         }
     }
 
-    async fn list(
-        &self,
-        account: &Account,
-        route: &ApiRoute<'_>,
-        stream: &str,
-        payload: &[u8],
-        memory: &mut ReplyMemory<'_>,
-    ) -> Answer {
-        let request: ConsumerListRequest = parse_optional_body(payload)?;
-        let replica = leader_of(&self.meta, &self.streams, account, stream)?;
+    async fn list(&self, call: &Call<'_>, memory: &mut ReplyMemory<'_>) -> Answer {
+        let request: ConsumerListRequest = parse_optional_body(call.payload)?;
+        let replica = leader_of(&self.meta, &self.streams, call.account, call.stream)?;
         let (page, names) = loop {
             let (page, names, bytes) = page_to_describe(&replica, &request);
             if let Some(names) = memory.reserve_or_drop(bytes, names).await? {
@@ -135,38 +130,25 @@ impl ConsumerApi {
                 return Err(error::CLUSTER_NOT_AVAILABLE);
             }
         }
-        let (kind, response) = (route.response_type(), ConsumerListResponse { page, consumers, missing: Vec::new() });
+        let (kind, response) =
+            (call.route.response_type(), ConsumerListResponse { page, consumers, missing: Vec::new() });
         Ok(memory.build(move || envelope::success(kind, &response)).await)
     }
 
-    pub(crate) async fn delete(
-        &self,
-        account: &Account,
-        route: &ApiRoute<'_>,
-        stream: &str,
-        consumer: &str,
-        payload: &[u8],
-    ) -> Answer {
-        headwater_protocol::api::expect_no_body(payload)?;
-        let replica = leader_of(&self.meta, &self.streams, account, stream)?;
+    async fn delete(&self, call: &Call<'_>, consumer: &str) -> Answer {
+        headwater_protocol::api::expect_no_body(call.payload)?;
+        let replica = leader_of(&self.meta, &self.streams, call.account, call.stream)?;
         let id = replica.read(|view| view.state.consumers().id_of(consumer)).ok_or(error::CONSUMER_NOT_FOUND)?;
         replica.consumer_op(ConsumerOp::Delete { id }).await.map_err(|e| command_error(&e))?;
-        ok(route, &Success::YES)
+        ok(call.route, &Success::YES)
     }
 
-    async fn info(
-        &self,
-        account: &Account,
-        route: &ApiRoute<'_>,
-        stream: &str,
-        consumer: &str,
-        payload: &[u8],
-    ) -> Answer {
-        headwater_protocol::api::expect_no_body(payload)?;
-        let replica = leader_of(&self.meta, &self.streams, account, stream)?;
+    async fn info(&self, call: &Call<'_>, consumer: &str) -> Answer {
+        headwater_protocol::api::expect_no_body(call.payload)?;
+        let replica = leader_of(&self.meta, &self.streams, call.account, call.stream)?;
         replica.consumer_caught_up(consumer).await;
         let info = describe(&self.nodes, &replica, consumer).await.ok_or_else(|| missing(&replica))?;
-        ok(route, &info)
+        ok(call.route, &info)
     }
 
     async fn unmatched_pending(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, name: &str) -> Answer {

@@ -119,6 +119,8 @@ impl State {
 }
 
 /// See the [module documentation](self).
+#[derive(derive_more::Debug)]
+#[debug("ClosedBlocks {{ stream: {stream:?}, .. }}")]
 pub(crate) struct ClosedBlocks {
     this: Weak<Self>,
     reader: Arc<Reader>,
@@ -130,12 +132,6 @@ pub(crate) struct ClosedBlocks {
     missed_after: AtomicU64,
     /// See [`History::failures`].
     failures: AtomicU64,
-}
-
-impl std::fmt::Debug for ClosedBlocks {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ClosedBlocks").field("stream", &self.stream).finish_non_exhaustive()
-    }
 }
 
 impl ClosedBlocks {

@@ -19,7 +19,8 @@ use crate::resources::Resources;
 const FILL_TICKS_MAX: u64 = 20;
 
 /// Shared by a block and the jobs that write it. Only jobs lock it.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Indexer {{ .. }}")]
 pub(crate) struct Indexer {
     building: Arc<Mutex<Option<Building>>>,
     resources: Arc<Resources>,
@@ -31,12 +32,6 @@ struct Building {
     /// Bytes of the block that it covers.
     end: u64,
     charge: Charge,
-}
-
-impl std::fmt::Debug for Indexer {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Indexer").finish_non_exhaustive()
-    }
 }
 
 impl Indexer {

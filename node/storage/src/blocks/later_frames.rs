@@ -15,6 +15,8 @@ use crate::disk::Disk;
 use crate::envelope::FileError;
 
 /// What follows [`BlockScan::replay`](super::BlockScan::replay). Opening has verified and indexed these frames.
+#[derive(derive_more::Debug)]
+#[debug("LaterFrames {{ parts: {parts:?}, .. }}")]
 pub struct LaterFrames {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) blocks_dir: PathBuf,
@@ -23,12 +25,6 @@ pub struct LaterFrames {
     pub(super) first: LogIndex,
     /// Ranges of bytes, in order.
     pub(super) parts: Vec<(BlockNumber, Range<u64>)>,
-}
-
-impl std::fmt::Debug for LaterFrames {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("LaterFrames").field("parts", &self.parts).finish_non_exhaustive()
-    }
 }
 
 impl LaterFrames {

@@ -10,7 +10,7 @@ use headwater_plan::{Desired, Problems};
 use serde_yaml::{Error, Value, from_value};
 
 /// NACK and Headwater use the same names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub(super) enum Kind {
     Stream,
     Consumer,
@@ -22,23 +22,14 @@ impl Kind {
     const ALL: [Self; 4] = [Self::Stream, Self::Consumer, Self::KeyValue, Self::ObjectStore];
 
     pub(super) fn parse(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| kind.name() == name)
-    }
-
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Stream => "Stream",
-            Self::Consumer => "Consumer",
-            Self::KeyValue => "KeyValue",
-            Self::ObjectStore => "ObjectStore",
-        }
+        Self::ALL.into_iter().find(|kind| kind.to_string() == name)
     }
 
     /// Our schema, which tells the reader where NACK has strings too.
     pub(super) fn nack_schema(self) -> &'static serde_json::Value {
         static SCHEMAS: LazyLock<[serde_json::Value; 4]> = LazyLock::new(|| {
             Kind::ALL.map(|kind| {
-                let mut schema = headwater_manifest::schema(kind.name()).expect("the kind has a CRD").clone();
+                let mut schema = headwater_manifest::schema(&kind.to_string()).expect("the kind has a CRD").clone();
                 if let Some(nanoseconds) = schema.pointer_mut("/properties/spec/properties/limitMarkerTtl/type") {
                     *nanoseconds = "integer".into();
                 }

@@ -47,7 +47,7 @@ impl Access {
         let mut obstacles = Objects { all: &objects, cluster, namespace: &key.namespace }.obstacles(&key.name, applied);
 
         let mut notes: Vec<String> =
-            unlisted.iter().map(|kind| format!("the {}s cannot be listed, and are not checked", kind.name())).collect();
+            unlisted.iter().map(|kind| format!("the {kind}s cannot be listed, and are not checked")).collect();
         notes.extend(applied.spec.auth.as_ref().map(|_| "the file of auth.secretName is not checked".to_owned()));
         // What seems to be missing may be among those.
         obstacles.retain(|_, obstacle| match obstacle.reason {

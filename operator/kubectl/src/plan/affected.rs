@@ -55,6 +55,6 @@ pub(super) fn cut_off(id: Id, object: &Value, old: &StreamCluster, new: &StreamC
 pub(super) fn unchecked(kind: Kind, failures: &[(String, String)]) -> Option<String> {
     let (_, why) = failures.first()?;
     let namespaces: Vec<String> = failures.iter().map(|(namespace, _)| namespace.clone()).collect();
-    let (kind, namespaces, why) = (kind.name(), some_of(&namespaces), why.trim_end());
+    let (namespaces, why) = (some_of(&namespaces), why.trim_end());
     Some(format!("the {kind}s in {namespaces} cannot be listed, so more may be affected: {why}"))
 }

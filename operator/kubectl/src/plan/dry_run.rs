@@ -63,7 +63,7 @@ pub(super) async fn run<'a>(
             // The refusal of a patch with an unknown field first quotes the whole object.
             Err(status.message.rsplit("strict decoding error: ").next().unwrap_or_default().to_owned())
         }
-        Err(error) => return Err(error).with_context(|| format!("{} {} cannot be planned", id.kind.name(), id.name)),
+        Err(error) => return Err(error).with_context(|| format!("{} {} cannot be planned", id.kind, id.name)),
     };
     Ok(edit)
 }

@@ -13,7 +13,7 @@ use headwater_crds::{
 use headwater_manifest::{File, Object, schema};
 
 /// A kind that a plan reports on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub(super) enum Kind {
     StreamCluster,
     Stream,
@@ -38,20 +38,6 @@ impl Kind {
         Self::Backup,
         Self::Restore,
     ];
-
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::StreamCluster => "StreamCluster",
-            Self::Stream => "Stream",
-            Self::KeyValue => "KeyValue",
-            Self::ObjectStore => "ObjectStore",
-            Self::Consumer => "Consumer",
-            Self::Account => "Account",
-            Self::User => "User",
-            Self::Backup => "Backup",
-            Self::Restore => "Restore",
-        }
-    }
 
     /// The path of this kind's objects in one namespace, or in all.
     pub(super) fn path(self, namespace: Option<&str>) -> String {
@@ -138,7 +124,7 @@ pub(super) fn read(files: &[File], namespace: &str, is_explicit: bool) -> Result
                 continue;
             }
         };
-        let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.name() == object.kind && object.group() == GROUP)
+        let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.to_string() == object.kind && object.group() == GROUP)
         else {
             let name = object.metadata("name").unwrap_or_default().to_owned();
             let written = object.metadata("namespace").filter(|written| !written.is_empty());
@@ -151,7 +137,7 @@ pub(super) fn read(files: &[File], namespace: &str, is_explicit: bool) -> Result
                 None => input.manifests.push(manifest),
                 Some(first) => {
                     let (place, name) = (&object.place, &manifest.id.name);
-                    problems.push(format!("{place}: {} {name} is also in {first}; remove one", kind.name()));
+                    problems.push(format!("{place}: {kind} {name} is also in {first}; remove one"));
                 }
             },
             Err(why) => problems.push(format!("{}: {why}", object.place)),
@@ -180,7 +166,7 @@ fn manifest(kind: Kind, object: &Object, default: &str, is_explicit: bool) -> Re
     let written = serde_json::to_value(object.conform(&Value::Null).0);
     let mut written = written.map_err(|why| format!("cannot be sent as JSON: {why}"))?;
     written["metadata"]["namespace"] = namespace.into();
-    let findings = schema(kind.name()).map(|schema| object.conform(schema).1).unwrap_or_default();
+    let findings = schema(&kind.to_string()).map(|schema| object.conform(schema).1).unwrap_or_default();
     Ok(Manifest {
         id: Id { kind, namespace: namespace.to_owned(), name: name.to_owned() },
         object: written,

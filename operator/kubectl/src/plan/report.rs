@@ -16,7 +16,8 @@ use super::values::{change_lines, shown};
 use crate::show::some_of;
 
 /// What applying does to the Kubernetes object.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub(super) enum Action {
     Create,
     Update,
@@ -25,19 +26,6 @@ pub(super) enum Action {
     Refused,
     /// It is not in the manifests, but its cluster is.
     Affected,
-}
-
-impl Action {
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::Create => "create",
-            Self::Update => "update",
-            Self::Delete => "delete",
-            Self::Unchanged => "unchanged",
-            Self::Refused => "refused",
-            Self::Affected => "affected",
-        }
-    }
 }
 
 /// The plan for one object.
@@ -141,8 +129,8 @@ impl Entry {
         let guarantee = |it: &Option<Guarantee>| it.map(|it| json!({"replicas": it.replicas, "promise": it.promise()}));
         let loss = |(fault, before, after): (&str, Option<String>, String)| json!({"fault": fault, "before": before, "after": after});
         json!({
-            "kind": self.id.kind.name(), "namespace": self.id.namespace, "name": self.id.name,
-            "action": self.action.as_str(), "changes": changes, "kept": kept, "refused": self.refused,
+            "kind": self.id.kind.to_string(), "namespace": self.id.namespace, "name": self.id.name,
+            "action": self.action.to_string(), "changes": changes, "kept": kept, "refused": self.refused,
             "steps": steps, "waits": waits, "stalled": stalled,
             "restartsPods": !self.restarts.is_empty(), "restartCauses": self.restarts,
             "before": guarantee(before), "after": guarantee(after),
@@ -164,17 +152,17 @@ pub(super) fn text(entries: &[Entry], others: &[Other]) -> String {
     }
     let mut text = String::new();
     for ((action, kind, lines), names) in &groups {
-        let kind = if names.len() > 1 { format!("{} {}s", names.len(), kind.name()) } else { kind.name().to_owned() };
-        text.push_str(&format!("{} {kind}: {}\n", action.as_str(), some_of(names)));
+        let kind = if names.len() > 1 { format!("{} {kind}s", names.len()) } else { kind.to_string() };
+        text.push_str(&format!("{action} {kind}: {}\n", some_of(names)));
         lines.iter().for_each(|line| text.push_str(&format!("  {line}\n")));
         text.push('\n');
     }
     text.push_str(&not_planned(entries, others));
     let stalled = entries.iter().filter(|entry| entry.forecast.stalled.is_some()).count();
-    let counts = counts.iter().map(|(action, count)| (action.as_str(), *count));
+    let counts = counts.iter().map(|(action, count)| (action.to_string(), *count));
     let removing = entries.iter().filter(|entry| !entry.removals.is_empty()).count();
     let more = [("removing messages", removing), ("stalled", stalled), ("not planned", others.len())];
-    let counts = counts.chain(more).filter(|(_, count)| *count > 0);
+    let counts = counts.chain(more.map(|(what, count)| (what.to_owned(), count))).filter(|(_, count)| *count > 0);
     let counts: Vec<String> = counts.map(|(what, count)| format!("{count} {what}")).collect();
     format!("{text}plan: {}; nothing was applied\n", counts.join(", "))
 }

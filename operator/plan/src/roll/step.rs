@@ -41,15 +41,17 @@ impl Decision {
 }
 
 /// One step of a roll. Every step is idempotent.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum RollStep {
     /// Only record the chosen pod in `status.operation`. The next reconcile decides whether it may be restarted.
+    #[display("choose {pod}")]
     Grant {
         /// The pod.
         pod: String,
     },
     /// Send `POST /v1/maintenance` to the pod's node. It transfers leadership of every group, including the catalog's
     /// Raft group, and leads none for `ttl_ms`.
+    #[display("transfer leadership away from {pod}")]
     TransferLeaders {
         /// The pod.
         pod: String,
@@ -58,6 +60,7 @@ pub enum RollStep {
     },
     /// Evict the pod through the eviction API, which honors the PodDisruptionBudget, unless the pod has been replaced
     /// since it was observed.
+    #[display("restart {pod}")]
     Evict {
         /// The pod.
         pod: String,
@@ -68,6 +71,7 @@ pub enum RollStep {
     },
     /// Delete a pod that serves nothing, with its UID and resource version as preconditions. An eviction could be
     /// refused precisely because the pod is unhealthy.
+    #[display("replace {pod}, which is not serving: {why}")]
     DeleteBroken {
         /// The pod.
         pod: String,
@@ -79,11 +83,13 @@ pub enum RollStep {
         why: String,
     },
     /// Do nothing, and poll again soon.
+    #[display("wait: {}", why.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     Wait {
         /// The reasons for waiting; never empty.
         why: Vec<RollWait>,
     },
     /// Every pod has the newest template.
+    #[display("every pod has the newest template")]
     Done,
 }
 
@@ -108,22 +114,6 @@ impl RollStep {
             | Self::Evict { pod, .. }
             | Self::DeleteBroken { pod, .. } => Some(pod),
             Self::Wait { .. } | Self::Done => None,
-        }
-    }
-}
-
-impl fmt::Display for RollStep {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Grant { pod } => write!(f, "choose {pod}"),
-            Self::TransferLeaders { pod, .. } => write!(f, "transfer leadership away from {pod}"),
-            Self::Evict { pod, .. } => write!(f, "restart {pod}"),
-            Self::DeleteBroken { pod, why, .. } => write!(f, "replace {pod}, which is not serving: {why}"),
-            Self::Wait { why } => {
-                let why: Vec<String> = why.iter().map(ToString::to_string).collect();
-                write!(f, "wait: {}", why.join("; "))
-            }
-            Self::Done => f.write_str("every pod has the newest template"),
         }
     }
 }

@@ -53,7 +53,7 @@ pub(super) enum Stall {
 }
 
 /// Walks forward over matching messages. Up to `initial_through`, it walks a list instead.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Cursor {
     next: StreamSeq,
     /// The next matches; some may have been removed since.
@@ -83,17 +83,11 @@ impl Cursor {
         let next = state.delivered().stream.next();
         Self {
             next,
-            ahead: VecDeque::new(),
             ahead_max: AHEAD_MIN,
-            initial: None,
             initial_through: state.last_per_subject_through().filter(|through| next <= *through),
             lasts_through: state.last_per_subject_through(),
-            listing: None,
-            counted: None,
-            last_stored: None,
             backfill_next: StreamSeq::FIRST,
-            stall: None,
-            cannot_count: false,
+            ..Self::default()
         }
     }
 

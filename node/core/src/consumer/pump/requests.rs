@@ -16,7 +16,7 @@ use crate::memory::{Permit, trim};
 const ASIDE_MAX: usize = 1024;
 
 /// One open request. Its limits cover what is assigned, sent or not.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Waiting {
     pub(super) reply: Bytes,
     /// Messages not assigned yet.
@@ -65,21 +65,11 @@ impl Waiting {
             remaining: request.batch.max(1),
             bytes_left: request.max_bytes.filter(|bytes| *bytes > 0),
             no_wait: request.no_wait,
-            proposal_wait: ProposalWait::default(),
-            has_met_undeliverable: false,
             expires: request.expires_ns.filter(|ns| *ns > 0).map(|ns| now.plus_ns(ns)),
             heartbeat_ns: request.heartbeat_ns.filter(|ns| *ns > 0),
             last_sent: now,
-            unsent: 0,
-            sent_any: false,
-            ending: None,
             group,
-            ticket: 0,
-            grant: 0,
-            lacks_capacity: false,
-            _permit: None,
-            subscribed_at: None,
-            is_endless: false,
+            ..Self::default()
         }
     }
 

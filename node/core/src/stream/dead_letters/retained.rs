@@ -8,14 +8,9 @@ use crate::seq_set::SeqSet;
 use crate::stream::{Live, Retention, StreamState};
 
 /// Counts retained messages as live, for deciding what a store may discard.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, derive_more::Debug)]
+#[debug("Kept {{ .. }}")]
 pub struct Kept<'a>(pub &'a dyn Live);
-
-impl std::fmt::Debug for Kept<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Kept").finish_non_exhaustive()
-    }
-}
 
 impl Live for Kept<'_> {
     fn live_count(&self, seqs: RangeInclusive<StreamSeq>) -> u64 {

@@ -1,6 +1,5 @@
 //! What a node was started with, and the reload that compares against it.
 
-use std::fmt;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -33,6 +32,9 @@ const GATES: [&str; 12] = [
     "websocket-allowed-origins",
 ];
 
+#[derive(derive_more::Debug)]
+// Shows no fields, because they hold secrets.
+#[debug("Launch {{ .. }}")]
 pub(crate) struct Launch {
     flags: Flags,
     pub(crate) settings: Settings,
@@ -41,13 +43,6 @@ pub(crate) struct Launch {
     loaded_ns: AtomicU64,
     /// The logins in effect, as an auth file.
     auth_file: Mutex<Option<String>>,
-}
-
-/// Shows no fields, because they hold secrets.
-impl fmt::Debug for Launch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Launch").finish_non_exhaustive()
-    }
 }
 
 impl Launch {

@@ -2,30 +2,22 @@
 
 use headwater_core::consumer::{ConsumerOp, UpdateConsumer};
 use headwater_core::format_level::FormatLevel;
-use headwater_core::ids::{Account, StreamSeq, Timestamp};
+use headwater_core::ids::{StreamSeq, Timestamp};
 use headwater_protocol::api::consumer::{PauseRequest, PauseResponse, ResetRequest, ResetResponse, UnpinRequest};
 use headwater_protocol::api::consumer_config::ConsumerConfig;
 use headwater_protocol::api::error::ApiError;
-use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::api::{error, level, parse_optional_body};
 use headwater_protocol::rfc3339::ApiTime;
 
-use super::{ConsumerApi, describe, missing};
+use super::{Call, ConsumerApi, describe, missing};
 use crate::jetstream::api::{Answer, ok};
 use crate::jetstream::convert;
 use crate::jetstream::streams::{command_error, leader_of};
 
 impl ConsumerApi {
-    pub(super) async fn pause(
-        &self,
-        account: &Account,
-        route: &ApiRoute<'_>,
-        stream: &str,
-        consumer: &str,
-        payload: &[u8],
-    ) -> Answer {
-        let request: PauseRequest = parse_optional_body(payload)?;
-        let replica = leader_of(&self.meta, &self.streams, account, stream)?;
+    pub(super) async fn pause(&self, call: &Call<'_>, consumer: &str) -> Answer {
+        let request: PauseRequest = parse_optional_body(call.payload)?;
+        let replica = leader_of(&self.meta, &self.streams, call.account, call.stream)?;
         let now = headwater_host::clock::now();
         let until = request.pause_until.filter(|t| t.ns().is_some_and(|ns| ns > now.get()));
         let op = replica.read(|view| -> Result<_, ApiError> {
@@ -46,7 +38,7 @@ impl ConsumerApi {
         let remaining =
             until.and_then(ApiTime::ns).map_or(0, |ns| i64::try_from(ns.saturating_sub(now.get())).unwrap_or(i64::MAX));
         ok(
-            route,
+            call.route,
             &PauseResponse {
                 paused: until.is_some(),
                 pause_until: until.unwrap_or_default(),
@@ -55,16 +47,9 @@ impl ConsumerApi {
         )
     }
 
-    pub(super) async fn reset(
-        &self,
-        account: &Account,
-        route: &ApiRoute<'_>,
-        stream: &str,
-        consumer: &str,
-        payload: &[u8],
-    ) -> Answer {
-        let request: ResetRequest = parse_optional_body(payload)?;
-        let replica = leader_of(&self.meta, &self.streams, account, stream)?;
+    pub(super) async fn reset(&self, call: &Call<'_>, consumer: &str) -> Answer {
+        let request: ResetRequest = parse_optional_body(call.payload)?;
+        let replica = leader_of(&self.meta, &self.streams, call.account, call.stream)?;
         self.formats.require(FormatLevel::STREAM_FEATURES, "consumer reset").await.map_err(error::consumer_create)?;
         let reset = async {
             replica.consumer_caught_up(consumer).await;
@@ -75,22 +60,15 @@ impl ConsumerApi {
             let info = describe(&self.nodes, &replica, consumer).await;
             replica.resume_consumer(consumer);
             applied.map_err(|e| command_error(&e))?;
-            ok(route, &ResetResponse { info: info.ok_or_else(error::outcome_unknown)?, reset_seq: next.get() })
+            ok(call.route, &ResetResponse { info: info.ok_or_else(error::outcome_unknown)?, reset_seq: next.get() })
         };
         replica.change_consumers(reset).await
     }
 
-    pub(super) fn unpin(
-        &self,
-        account: &Account,
-        route: &ApiRoute<'_>,
-        stream: &str,
-        consumer: &str,
-        payload: &[u8],
-    ) -> Answer {
-        let request = UnpinRequest::parse(payload)?;
-        let replica = leader_of(&self.meta, &self.streams, account, stream)?;
+    pub(super) fn unpin(&self, call: &Call<'_>, consumer: &str) -> Answer {
+        let request = UnpinRequest::parse(call.payload)?;
+        let replica = leader_of(&self.meta, &self.streams, call.account, call.stream)?;
         let has_group = replica.unpin(consumer, &request.group).ok_or_else(|| missing(&replica))?;
-        if has_group { ok(route, &serde_json::Map::new()) } else { Err(error::CONSUMER_INVALID_PRIORITY_GROUP) }
+        if has_group { ok(call.route, &serde_json::Map::new()) } else { Err(error::CONSUMER_INVALID_PRIORITY_GROUP) }
     }
 }
