@@ -39,10 +39,9 @@ pub(super) fn bootstrap_group(
     let failed = |e: io::Error| OpenError::Regroup(spec.name.clone(), e);
     let found = ReplicaFile::load(&**disk, store, spec.stream)?;
     if found.is_none_or(|file| file.raft_id != regrouped.source) {
-        return match found.filter(|file| file.raft_id == regrouped.founder) {
-            Some(file) => Ok(file),
-            None => Err(OpenError::NotTheSource(spec.name.clone())),
-        };
+        return found
+            .filter(|file| file.raft_id == regrouped.founder)
+            .ok_or_else(|| OpenError::NotTheSource(spec.name.clone()));
     }
     folders::recover_install(&**disk, dir).map_err(|e| OpenError::InterruptedInstall(spec.name.clone(), e))?;
     let checkpoint = Checkpoint::load(&**disk, dir)?;
