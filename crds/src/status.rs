@@ -167,7 +167,7 @@ pub enum FlushMode {
 }
 
 /// Observed state of a replica.
-#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct ReplicaStatus {
     /// Node that hosts the replica.

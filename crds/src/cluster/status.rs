@@ -263,7 +263,7 @@ pub struct GroupCount {
 }
 
 /// Observed state of a node of an external cluster.
-#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeStatus {
     /// Admin URL of the node.

@@ -7,20 +7,18 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Role of a replica in its group.
-#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaRole {
     Leader,
     Follower,
     Candidate,
     Learner,
-    #[default]
     Unknown,
 }
 
 /// The phase of a replica's recovery since its node started.
-#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ReplicaPhase {
-    #[default]
     Unknown,
     LoadingSnapshot,
     ReplayingLog,

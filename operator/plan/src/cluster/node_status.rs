@@ -261,8 +261,11 @@ fn node(answer: &NodeAnswer, published: Option<&StreamClusterStatus>) -> NodeSta
                 name: known.and_then(|known| known.name.clone()),
                 reachable: false,
                 node_id: known.and_then(|known| known.node_id.clone()),
+                boot_id: None,
+                leader_of: None,
+                groups: None,
+                groups_recovered: None,
                 message: Some(why.clone()),
-                ..NodeStatus::default()
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Recovery records, replay estimates, subjects, message counts and origins in `Stream.status`.
 
-use headwater_crds::{OriginStatus, ReplicaStatus, StreamStatus};
+use headwater_crds::{OriginStatus, ReplicaPhase, ReplicaRole, ReplicaStatus, StreamStatus};
 
 use super::index;
 use crate::StreamView;
@@ -87,5 +87,19 @@ pub(super) fn keep_recoveries(status: &mut StreamStatus, previous: Option<&Strea
 }
 
 fn unobserved(node: &str) -> ReplicaStatus {
-    ReplicaStatus { node: node.to_owned(), ..ReplicaStatus::default() }
+    ReplicaStatus {
+        node: node.to_owned(),
+        pod: None,
+        role: ReplicaRole::Unknown,
+        applied_index: None,
+        persisted_index: None,
+        synced_index: None,
+        snapshot: None,
+        phase: ReplicaPhase::Unknown,
+        message: None,
+        desired: None,
+        effective: None,
+        boot_id: None,
+        observed_at: None,
+    }
 }
