@@ -3,6 +3,7 @@
 The client uses nats.go and connects to the stream's leader. Each scenario gets fresh servers, one node for R1 and three
 for R3, in the `interval` mode. `--replicas` and `--mode` change that. Both servers receive the same seeded random
 bytes, different for every message, and 128 B long unless stated. Pipelined publishing keeps 2,000 messages in flight.
+The part needs about 10 GB of free disk space.
 
 - `subjects` (R1): A million subjects with one message each. Creating a consumer and fetching up to 20,000 messages in
   batches of 500: without a filter, and with filters that match all, a tenth or 500 of them. Five runs, so the medians
