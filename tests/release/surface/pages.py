@@ -134,8 +134,10 @@ def cli(surface: Surface) -> Iterator[str]:
     elsewhere = {"headwater node": "node", "headwater-operator run": "operator"}
     yield "# CLI reference"
     yield "Every command accepts `--help`, and every program `--version`. A usage error exits with code 2."
-    index = ([f"[`{c.name}`](#{c.name.replace(' ', '-')})", sentence(c.about)] for c in surface.commands)
-    yield table(["Command", "Description"], index)
+    for program, commands in groupby(surface.commands, lambda command: command.name.split()[0]):
+        names = [command.name for command in commands][1:]
+        links = [f"[`{name.partition(' ')[2]}`](#{name.replace(' ', '-')})" for name in names]
+        yield f"{link(program)}: {', '.join(links)}." if links else f"{link(program)}."
     plugin = [command for command in surface.commands if command.name.startswith(f"{PLUGIN} ")]
     shared = [item for item in plugin[0].options if all(item in command.options for command in plugin)]
     seen: dict[str, str] = {}
