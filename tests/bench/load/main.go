@@ -36,7 +36,7 @@ var scenarios = map[string]func(*bench){
 	"large":       randomBytes("16 KiB", 16<<10),
 	"overwrites":  overwrites,
 	"single":      singlePublishes("18 clients, one 512 B publish at a time", 18, 1),
-	"spread":      singlePublishes("30 such clients, 100 streams", 30, 100),
+	"spread":      singlePublishes("30 clients, one publish at a time, 100 streams", 30, 100),
 	"jobs":        workQueue,
 	"objects":     objects,
 	"core":        corePubSub,
@@ -51,7 +51,7 @@ var scenarios = map[string]func(*bench){
 
 	"ack":        ackLatency("2,000 msg/s", 0),
 	"ack-bursts": ackLatency("2,000 msg/s beside bursts of 20 MiB", 1280),
-	"thirty":     singlePublishes("30 such clients, 30 streams", 30, 30),
+	"thirty":     singlePublishes("30 clients, one publish at a time, 30 streams", 30, 30),
 	"batches":    batches,
 
 	"cheap":       cheapPublishes,
