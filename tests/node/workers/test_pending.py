@@ -41,6 +41,9 @@ class Pending(unittest.TestCase):
         app, shop = (self.enterContext(Batches(site.client_ports[node], name)) for name in ("app", "shop"))
         app.ack(app.fetch("S", [worker], 1, seconds=10))
         delivered = sum(len(app.fetch("S", some, 1000)) for some in itertools.batched(abandoned, 500, strict=True))
+        # On a busy machine, those pulls expire before they have used up the share.
+        while delivered < 500_000 and (more := app.fetch("S", abandoned[-500:], 1000, seconds=2)):
+            delivered += len(more)
         self.assertLess(delivered, 500_000)
 
         def check_batches(newcomer):
