@@ -72,7 +72,7 @@ impl Machine {
         }
         leader.in_flight.shrink_to(16);
         leader.admission.trim(state);
-        leader.pumps.set.sweep(listeners, now);
+        leader.pumps.set.sweep_within(listeners, now, Budget::slice());
         leader.pumps.set.trim();
         self.await_missed_read(fx);
         self.wake_consumers_with_work(fx);
@@ -88,6 +88,7 @@ impl Machine {
             && !self.flush.are_files_in_use()
             && self.leader.as_ref().is_none_or(|leader| {
                 leader.capacity == Capacity::default()
+                    && !leader.pumps.set.is_sweeping()
                     && self.state.consumers().letters().is_empty()
                     && leader.admission.is_idle_until(&self.state, until)
             })

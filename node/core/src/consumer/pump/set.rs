@@ -37,6 +37,8 @@ pub struct PumpSet {
     visible_end: StreamSeq,
     /// The [`Listeners::generation`] of the last sweep.
     swept: u64,
+    /// The pump at which an unfinished sweep continues.
+    unswept: Option<ConsumerId>,
     /// The pump that was polled last: the next turn begins after it.
     polled: Option<ConsumerId>,
     /// The pumps that were polled since their buffers were last trimmed.
@@ -52,6 +54,8 @@ pub struct PumpSet {
 const TURN_ACTIONS_MAX: usize = 4096;
 /// The same for the bytes of deliveries.
 const TURN_BYTES_MAX: usize = 4 << 20;
+/// The work of looking up the subscribers of one subject.
+const LOOKUP_UNITS: u64 = 4;
 
 impl PumpSet {
     /// Makes the pumps that are inserted from now on obey `budget`.
@@ -225,17 +229,36 @@ impl PumpSet {
 
     /// Closes requests whose subscriber is gone, if any subscription has changed since the last call.
     pub fn sweep(&mut self, listeners: &dyn Listeners, now: Timestamp) {
+        self.sweep_within(listeners, now, Budget::unlimited());
+    }
+
+    /// Begins or continues a [sweep](Self::sweep), and pauses it between two pumps once `work` is spent.
+    #[doc(hidden)]
+    pub fn sweep_within(&mut self, listeners: &dyn Listeners, now: Timestamp, mut work: Budget) {
         let generation = listeners.generation();
-        if std::mem::replace(&mut self.swept, generation) == generation {
-            return;
-        }
-        for (id, slot) in &mut self.slots {
+        let first = match self.unswept.take() {
+            Some(id) => id,
+            None if std::mem::replace(&mut self.swept, generation) == generation => return,
+            None => ConsumerId::new(0),
+        };
+        for (id, slot) in self.slots.range_mut(first..) {
+            if work.is_spent() {
+                self.unswept = Some(*id);
+                return;
+            }
             let before = slot.pump.requests.len();
+            work.spend(1 + LOOKUP_UNITS * before as u64);
             slot.pump.check_subscribers(listeners, now);
             if slot.pump.requests.len() != before {
                 self.due.insert(*id);
             }
         }
+    }
+
+    /// Whether a sweep is unfinished.
+    #[doc(hidden)]
+    pub fn is_sweeping(&self) -> bool {
+        self.unswept.is_some()
     }
 
     /// Frees what bursts have left in the pumps' buffers. Call it on each tick.

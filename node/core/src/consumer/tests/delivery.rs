@@ -4,6 +4,7 @@ use serde_json::json;
 
 use super::leader::Leader;
 use super::world::{SECOND, request};
+use crate::budget::Budget;
 use crate::consumer::*;
 use crate::ids::StreamSeq;
 use crate::stream::{Limits, Retention, Settings};
@@ -91,6 +92,25 @@ fn a_push_consumer_waits_for_its_subscriber_and_expires_after_it_leaves() {
     assert_eq!(leader.state.consumers().len(), 1);
     leader.run(SECOND);
     assert!(leader.state.consumers().is_empty());
+}
+
+#[test]
+fn abandoned_pulls_of_many_consumers_are_closed_in_slices_although_subscriptions_keep_changing() {
+    let mut leader = with_messages(0, 1);
+    let ids: Vec<_> = (0..100).map(|_| leader.create(json!({}))).collect();
+    for id in &ids {
+        (0..100).for_each(|n| leader.pull(*id, if n == 0 { "stays" } else { "leaves" }, 1));
+    }
+    leader.run(0);
+    leader.subscribers.gone.insert(b"leaves");
+    let slice = |_| {
+        leader.pumps.sweep_within(&leader.subscribers, leader.now, Budget::slice());
+        let waiting: u64 = ids.iter().map(|id| leader.info(*id).num_waiting).sum();
+        (waiting, leader.pumps.is_sweeping())
+    };
+    let [first, second, last] = std::array::from_fn(slice);
+    assert!(first.0 > 5000 && first.1 && second.0 < first.0 && second.1, "{first:?}, {second:?}");
+    assert_eq!(last, (100, false));
 }
 
 #[test]
