@@ -60,22 +60,37 @@ impl Selection {
 
     /// Fails if a name matches nothing in `place`, or if nothing is selected.
     pub(crate) fn pick<T>(&self, mut all: Vec<T>, name: fn(&T) -> &StreamName, place: &str) -> Result<Vec<T>> {
-        if !self.streams.is_empty() || !self.accounts.is_empty() {
-            all.retain(|item| self.streams.contains(name(item)) || self.accounts.contains(&name(item).account));
-        }
         all.retain(|item| !self.excluded.contains(name(item)));
-        let missing =
-            if let Some(stream) = self.streams.iter().find(|stream| all.iter().all(|item| name(item) != *stream)) {
-                format!("stream {stream}")
-            } else if let Some(account) =
-                self.accounts.iter().find(|account| all.iter().all(|item| name(item).account != **account))
-            {
-                format!("stream in account {account}")
-            } else if all.is_empty() {
-                "streams".to_owned()
-            } else {
-                return Ok(all);
-            };
+        let names = || all.iter().map(name);
+        let missing = if let Some(stream) = self.streams.iter().find(|stream| names().all(|it| it != *stream)) {
+            let namesake = names().find(|it| it.name == stream.name);
+            format!("stream {stream}{}", namesake.map(|it| format!(", but it has {it}")).unwrap_or_default())
+        } else if let Some(account) = self.accounts.iter().find(|account| names().all(|it| it.account != **account)) {
+            format!("stream in account {account}")
+        } else if all.is_empty() {
+            "streams".to_owned()
+        } else {
+            if !self.streams.is_empty() || !self.accounts.is_empty() {
+                all.retain(|item| self.streams.contains(name(item)) || self.accounts.contains(&name(item).account));
+            }
+            return Ok(all);
+        };
         Err(Reason::NotFound.error(format_args!("{place} has no {missing}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_stream_is_reported_with_its_namesake_in_another_account() {
+        let error = |name| {
+            let selection =
+                Selection { streams: vec![StreamName::new("$G", name)], accounts: vec![], excluded: vec![] };
+            selection.pick(vec![StreamName::new("SHOP", "A")], |it| it, "the cluster").unwrap_err().message
+        };
+        assert_eq!(error("A"), "the cluster has no stream A, but it has SHOP/A");
+        assert_eq!(error("B"), "the cluster has no stream B");
     }
 }

@@ -67,7 +67,10 @@ pub(crate) async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
     if !args.catalog {
         let groups = groups(&client, &url, args.stream.as_deref()).await;
         if let (Some(name), []) = (&args.stream, groups.as_slice()) {
-            bail!("no node that answers has a replica of {name}; `headwater recovery` lists the streams");
+            bail!(
+                "no node that answers has a replica of {}; `headwater recovery` lists the streams",
+                super::recovery::with_hint(name)
+            );
         }
         for group in groups {
             done &= recover_group(&client, &url, group, &args).await?;

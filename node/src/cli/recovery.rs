@@ -100,7 +100,11 @@ pub(crate) async fn run(args: RecoveryArgs) -> anyhow::Result<ExitCode> {
         }
         let answered = seen.iter().filter(|node| node.report.is_ok()).count();
         if let Some(name) = missing.filter(|_| answered > 0) {
-            eprintln!("headwater: no node that answered ({answered} of {}) has a stream {name}", seen.len());
+            eprintln!(
+                "headwater: no node that answered ({answered} of {}) has a stream {}",
+                seen.len(),
+                with_hint(name)
+            );
             if !args.watch {
                 return Ok(ExitCode::FAILURE);
             }
@@ -128,6 +132,11 @@ fn keep_only(seen: &mut [Seen], stream: &str) -> usize {
             report.groups.len()
         })
         .sum()
+}
+
+/// The name of a stream that was not found. A name alone is in the default account, which is easy to miss.
+pub(super) fn with_hint(name: &str) -> String {
+    if name.contains('/') { name.to_owned() } else { format!("{name} (outside $G, name it ACCOUNT/{name})") }
 }
 
 /// Turns a node's address, with or without a scheme, into a URL.

@@ -226,7 +226,8 @@ class Accounts(unittest.TestCase):
         url = f"--url=127.0.0.1:{self.nodes.ports[0][1]}"
         shown = run([find_headwater(), "recovery", url, "--stream", "LIVE/RED\x1b[31m"])
         self.assertIn("LIVE/RED\\u{1b}[31m", shown)
-        self.assertIn("has a stream READY", run([find_headwater(), "recovery", url, "--stream", "READY"], 1))
+        missing = run([find_headwater(), "recovery", url, "--stream", "READY"], 1)
+        self.assertIn("has a stream READY (outside $G, name it ACCOUNT/READY)", missing)
         self.assertNotIn("\x1b", shown + self.nodes.get(0, "/metrics"))
 
     def test_errors_omit_the_password_in_a_url(self):

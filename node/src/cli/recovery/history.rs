@@ -8,7 +8,7 @@ use headwater_admin::table::{escape, printable};
 use headwater_plan::wire::replay::HistoryReport;
 use headwater_plan::{qualified_name, split_qualified};
 
-use super::{CATALOG_ROW, RecoveryArgs, Seen, keep_only, members, poll, render_json};
+use super::{CATALOG_ROW, RecoveryArgs, Seen, keep_only, members, poll, render_json, with_hint};
 use crate::cli::planner::AdminClient;
 
 pub(super) async fn run(client: &AdminClient, args: &RecoveryArgs) -> anyhow::Result<ExitCode> {
@@ -23,7 +23,7 @@ pub(super) async fn run(client: &AdminClient, args: &RecoveryArgs) -> anyhow::Re
     let has_answer = seen.iter().any(|node| node.report.is_ok());
     if let Some(name) = args.stream.as_deref().filter(|_| has_answer) {
         let exists = keep_only(&mut poll(client, &members).await, name) > 0;
-        anyhow::ensure!(exists, "no node that answered has a stream {name}");
+        anyhow::ensure!(exists, "no node that answered has a stream {}", with_hint(name));
     }
     let text = if args.json { render_json(&seen) } else { render(&seen) };
     crate::cli::terminal::write_raw(&printable(&text));
