@@ -98,22 +98,24 @@ fn copy_files(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
     use super::super::{ExistingWal, place, was_used};
     use super::*;
     use crate::disk::{SimDisk, publish, read_file};
 
     const STEPS: u64 = 45;
 
-    fn files() -> Vec<(String, Vec<u8>)> {
+    static FILES: LazyLock<[(&str, Vec<u8>); 3]> = LazyLock::new(|| {
         let long = (0..=250).cycle().take(CHUNK_BYTES + 3).collect();
-        vec![("0000000001.link".into(), Vec::new()), ("0000000001.wal".into(), long), ("owner".into(), b"9".to_vec())]
-    }
+        [("0000000001.link", Vec::new()), ("0000000001.wal", long), ("owner", b"9".to_vec())]
+    });
 
     fn with_wal_inside() -> SimDisk {
         let disk = SimDisk::new();
         ["/s/wal", "/v"].iter().for_each(|dir| disk.create_dir_all(Path::new(dir)).unwrap());
-        for (name, bytes) in files().into_iter().chain([("0000000002.spare".into(), vec![1])]) {
-            publish(&disk, &Path::new("/s/wal").join(name), &bytes).unwrap();
+        for (name, bytes) in FILES.iter().chain([&("0000000002.spare", vec![1])]) {
+            publish(&disk, &Path::new("/s/wal").join(name), bytes).unwrap();
         }
         disk
     }
@@ -130,7 +132,7 @@ mod tests {
     }
 
     fn is_whole(disk: &SimDisk, dir: &Path) -> bool {
-        files().iter().all(|(name, bytes)| read_file(disk, &dir.join(name)).is_ok_and(|found| found == *bytes))
+        FILES.iter().all(|(name, bytes)| read_file(disk, &dir.join(name)).is_ok_and(|found| found == *bytes))
     }
 
     #[test]
@@ -153,7 +155,7 @@ mod tests {
             assert_eq!(names(&disk, "/s").len() + names(&disk, "/v").len(), 1, "step {step}, seed {seed}");
 
             assert_eq!(start(&disk, ExistingWal::Move).unwrap(), Path::new("/v/wal-9"));
-            assert!(is_whole(&disk, Path::new("/v/wal-9")) && names(&disk, "/v/wal-9").len() == files().len());
+            assert!(is_whole(&disk, Path::new("/v/wal-9")) && names(&disk, "/v/wal-9").len() == FILES.len());
         }
     }
 
