@@ -54,7 +54,9 @@ pub struct PumpSet {
 const TURN_ACTIONS_MAX: usize = 4096;
 /// The same for the bytes of deliveries.
 const TURN_BYTES_MAX: usize = 4 << 20;
-/// The work of looking up the subscribers of one subject.
+/// The work of a poll that finds nothing to do.
+const POLL_UNITS: u64 = 16;
+/// The work of looking up the subscribers of one request.
 const LOOKUP_UNITS: u64 = 4;
 
 impl PumpSet {
@@ -290,7 +292,11 @@ impl PumpSet {
         if std::mem::replace(&mut self.visible_end, visible_end) != visible_end {
             self.due.append(&mut self.withheld);
         }
-        self.due.extend(self.deadlines.iter().take_while(|(at, _)| *at <= now).map(|(_, id)| *id));
+        while let Some(&(_, id)) = self.deadlines.first().filter(|(at, _)| *at <= now) {
+            self.deadlines.pop_first();
+            self.slots.entry(id).and_modify(|slot| slot.deadline = None);
+            self.due.insert(id);
+        }
         let (mut turn, mut actions) = (Turn::default(), Vec::new());
         let (mut work, mut bytes) = (Budget::slice(), 0);
         while turn.actions.len() < TURN_ACTIONS_MAX
@@ -302,7 +308,7 @@ impl PumpSet {
             slot.pump.parked = self.parked;
             slot.pump.limit_turn(turn_max);
             slot.pump.poll_with(state, view, listeners, now, &mut actions);
-            work.spend(slot.pump.work);
+            work.spend(POLL_UNITS + slot.pump.work + LOOKUP_UNITS * slot.pump.requests.len() as u64);
             bytes += slot.pump.permits.used_bytes;
             let proposal = slot.pump.newest_in_flight().filter(|_| slot.pump.tracking == Tracking::LoggedFirst);
             self.permits.keep(id, proposal, std::mem::take(&mut slot.pump.permits), now);

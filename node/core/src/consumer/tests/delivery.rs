@@ -114,6 +114,25 @@ fn abandoned_pulls_of_many_consumers_are_closed_in_slices_although_subscriptions
 }
 
 #[test]
+fn consumers_that_wait_for_slow_clients_take_several_turns_to_check_them() {
+    let mut leader = with_messages(1, 1);
+    leader.subscribers.full.insert(b"slow");
+    let ids: Vec<_> = (0..100).map(|_| leader.create(json!({}))).collect();
+    for id in ids {
+        (0..100).for_each(|_| leader.pull(id, "slow", 1));
+    }
+    leader.run(0);
+    leader.now = leader.now.plus_ns(SECOND);
+    let has_more = |_| {
+        leader.poll();
+        leader.pumps.has_work()
+    };
+    assert_eq!(std::array::from_fn(has_more), [true, true, false]);
+    leader.subscribers.full.clear();
+    assert_eq!(leader.run(SECOND).len(), 100);
+}
+
+#[test]
 fn flow_control_stalls_delivery_until_the_subscriber_responds() {
     for policy in ["none", "explicit"] {
         let mut leader = with_messages(64, 128 << 10);
