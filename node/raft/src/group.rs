@@ -260,7 +260,7 @@ impl RaftGroup {
         let raised = shared.floor.raise(&wal, kind, group, raft_id).await;
         raised.map_err(|error| StartError::Raft { group, why: error.to_string() })?;
         let wal_in_doubt = wal.doubt(group).map(|_| wal.clone());
-        let factory = Factory { net: net.clone(), group, kind, shared: Arc::clone(&shared) };
+        let factory = Factory { net: net.clone(), group, kind, shared: Arc::clone(&shared), wal: wal.clone() };
         let closed = Arc::<AtomicBool>::default();
         let member = Arc::clone(&replica);
         let pins = net.transfers.pins.clone();

@@ -19,6 +19,7 @@ use futures::{Stream, StreamExt};
 use headwater_core::cluster::fitness::Condition;
 use headwater_core::codec::SharedReader;
 use headwater_core::ids::{GroupId, LogIndex, NodeId, RaftNodeId, UntypedNodeId};
+use headwater_storage::wal::Wal;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
@@ -38,7 +39,7 @@ use super::notices::Notices;
 use super::snapshot_sender::{Attempts, SnapshotSender};
 use super::transfers::{TransferStats, Transfers};
 use super::types::*;
-use super::window::{InFlight, Windows};
+use super::window::{InFlight, QUIET_BYTES, Windows};
 use headwater_transport::{Asked, Kind, NodeTransport, Rejection, RequestError, Transport};
 
 /// A replication stream fails after waiting this long for an answer, or for space in the window that it shares with
@@ -163,6 +164,7 @@ pub(super) struct Factory {
     pub(super) group: GroupId,
     pub(super) kind: GroupKind,
     pub(super) shared: Arc<MemberState>,
+    pub(super) wal: Wal,
 }
 
 impl Factory {
@@ -172,6 +174,7 @@ impl Factory {
             group: self.group,
             kind: self.kind,
             shared: Arc::clone(&self.shared),
+            wal: self.wal.clone(),
             target: RaftNodeId::new(target),
             heartbeat,
             attempts: Attempts::default(),
@@ -198,6 +201,7 @@ pub(super) struct Client {
     target: RaftNodeId,
     kind: GroupKind,
     shared: Arc<MemberState>,
+    wal: Wal,
     /// Whether openraft uses this client only for heartbeats.
     heartbeat: bool,
     /// openraft uses one client for all attempts to send a snapshot.
@@ -417,6 +421,9 @@ struct Pipeline<S> {
     input: Fuse<S>,
     is_first: bool,
     shared: Arc<MemberState>,
+    wal: Wal,
+    /// The first entry that is left to send. Before the first request, that can be any.
+    unsent: LogIndex,
     notices: Notices,
     /// Requests without an answer and their bytes, oldest first.
     asked: VecDeque<(Asked, usize)>,
@@ -455,6 +462,8 @@ where
             input: input.fuse(),
             is_first: true,
             shared: Arc::clone(&client.shared),
+            wal: client.wal.clone(),
+            unsent: LogIndex::new(0),
             notices: Notices::new(client.kind, Arc::clone(&client.shared)),
             asked: VecDeque::new(),
             reading: 0,
@@ -475,6 +484,8 @@ where
         }
         head.put_u8(u8::from(std::mem::take(&mut self.is_first)));
         self.shared.record_sent_commit(rpc.leader_commit);
+        let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
+        self.unsent = LogIndex::new(last.map_or(0, |last| last.index() + 1));
         let parts = codec::tagged_append_request(head, rpc, self.shared.tags.as_deref());
         match self.net.transport.ask(self.node, Kind::Append, &parts) {
             Ok(asked) => {
@@ -492,7 +503,9 @@ where
     fn may_send(&mut self, cx: &mut Context<'_>) -> bool {
         self.yielding.take_if(|yielding| yielding.as_mut().poll(cx).is_ready());
         let was_waiting = self.in_flight.is_waiting();
-        let may_send = self.yielding.is_none() && self.in_flight.may_send(cx, self.net.transport.capacity());
+        let has_little = || self.wal.is_shorter_than(self.group, self.unsent, QUIET_BYTES);
+        let may_send =
+            self.yielding.is_none() && self.in_flight.may_send(cx, self.net.transport.capacity(), has_little);
         if self.in_flight.is_waiting() && !was_waiting {
             self.answered = Instant::now();
         }

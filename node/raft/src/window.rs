@@ -4,6 +4,9 @@
 //! limit on their unanswered bytes. Without it, many lagging groups together would overflow the peer's send queue. The
 //! limits are checked before an append's size is known, so the last append can exceed them. An append counts from
 //! when its entries start to be read from disk.
+//!
+//! Streams wait for the window in turn, and each turn can be a message of many megabytes. So a stream that has little
+//! to send does not wait: small appends have an eighth of the window's size in addition.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -21,8 +24,8 @@ use tokio::sync::futures::OwnedNotified;
 const STREAM_BYTES_MAX: usize = 16 << 20;
 /// Unanswered bytes to one peer: below the 64 MiB that its send queue holds.
 const PEER_BYTES_MAX: usize = 48 << 20;
-/// Only streams with less than this in flight use the second half of a window, so busy groups cannot starve quiet ones.
-const QUIET_BYTES: usize = 64 << 10;
+/// Less than this is small. Only streams with less in flight use the second half of a window.
+pub(crate) const QUIET_BYTES: usize = 64 << 10;
 
 /// The windows of all peers that this node replicates to.
 #[derive(Default)]
@@ -34,6 +37,8 @@ pub(crate) struct Windows {
 #[derive(Default)]
 struct Window {
     bytes: AtomicUsize,
+    /// The part of `bytes` that is in appends which are not small.
+    large_bytes: AtomicUsize,
     freed: Arc<Notify>,
 }
 
@@ -42,6 +47,7 @@ pub(crate) struct InFlight {
     windows: Arc<Windows>,
     window: Arc<Window>,
     bytes: usize,
+    large_bytes: usize,
     waiting: Option<Pin<Box<OwnedNotified>>>,
 }
 
@@ -52,16 +58,20 @@ impl InFlight {
         let window = by_peer.get(&peer).and_then(Weak::upgrade).unwrap_or_default();
         by_peer.insert(peer, Arc::downgrade(&window));
         windows.count.store(by_peer.len(), Relaxed);
-        Self { windows: Arc::clone(windows), window, bytes: 0, waiting: None }
+        Self { windows: Arc::clone(windows), window, bytes: 0, large_bytes: 0, waiting: None }
     }
 
     /// Whether the stream may send, with `capacity` bytes for all peers. If not, the task is woken by an answer: its
     /// own if it has appends in flight, otherwise any from the same peer.
-    pub(crate) fn may_send(&mut self, cx: &mut Context<'_>, capacity: usize) -> bool {
+    pub(crate) fn may_send(&mut self, cx: &mut Context<'_>, capacity: usize, has_little: impl Fn() -> bool) -> bool {
         let size = (capacity / self.windows.count.load(Relaxed)).clamp(QUIET_BYTES, PEER_BYTES_MAX);
         let limit = if self.bytes < QUIET_BYTES { size } else { size / 2 };
         loop {
-            if self.bytes < STREAM_BYTES_MAX && self.window.bytes.load(Relaxed) < limit {
+            let bytes = self.window.bytes.load(Relaxed);
+            let has_small_space = || bytes.saturating_sub(self.window.large_bytes.load(Relaxed)) < size / 8;
+            if (self.bytes < STREAM_BYTES_MAX && bytes < limit)
+                || (self.bytes < QUIET_BYTES && has_small_space() && has_little())
+            {
                 self.waiting = None;
                 return true;
             }
@@ -72,7 +82,7 @@ impl InFlight {
                 Some(Poll::Pending) => return false,
                 _ => self.waiting = Some(Box::pin(Arc::clone(&self.window.freed).notified_owned())),
             }
-            // Pairs with the fence in `answered`: either this stream sees the freed space, or that call sees this
+            // Pairs with the fence in `free`: either this stream sees the freed space, or that call sees this
             // stream waiting.
             fence(SeqCst);
         }
@@ -86,10 +96,22 @@ impl InFlight {
     pub(crate) fn sent(&mut self, bytes: usize) {
         self.bytes += bytes;
         self.window.bytes.fetch_add(bytes, Relaxed);
+        if bytes >= QUIET_BYTES {
+            self.large_bytes += bytes;
+            self.window.large_bytes.fetch_add(bytes, Relaxed);
+        }
     }
 
     /// Frees the space of an answered append. Returns whether other streams are waiting for it.
     pub(crate) fn answered(&mut self, bytes: usize) -> bool {
+        self.free(bytes, if bytes >= QUIET_BYTES { bytes } else { 0 })
+    }
+
+    fn free(&mut self, bytes: usize, large_bytes: usize) -> bool {
+        if large_bytes > 0 {
+            self.large_bytes -= large_bytes;
+            self.window.large_bytes.fetch_sub(large_bytes, Relaxed);
+        }
         self.bytes -= bytes;
         self.window.bytes.fetch_sub(bytes, Relaxed);
         fence(SeqCst);
@@ -104,7 +126,7 @@ impl InFlight {
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        self.answered(self.bytes);
+        self.free(self.bytes, self.large_bytes);
     }
 }
 
@@ -128,7 +150,7 @@ mod tests {
         let (windows, wakes) = (Arc::default(), Arc::<Wakes>::default());
         let waker = Waker::from(Arc::clone(&wakes));
         let fill = |stream: &mut InFlight| {
-            while stream.may_send(&mut Context::from_waker(&waker), 16 << 20) {
+            while stream.may_send(&mut Context::from_waker(&waker), 16 << 20, || false) {
                 stream.sent(1 << 20);
             }
             stream.bytes >> 20
@@ -141,5 +163,22 @@ mod tests {
         streams.remove(0);
         assert_eq!(wakes.0.load(Relaxed), 995);
         assert_eq!(fill(&mut streams[500]), 1);
+    }
+
+    #[test]
+    fn small_appends_pass_a_window_that_large_ones_fill_up_to_an_eighth_of_it() {
+        let windows = Arc::default();
+        let _keeps_the_window = InFlight::new(&windows, NodeId::new(1));
+        let send = |bytes: usize| {
+            let mut stream = InFlight::new(&windows, NodeId::new(1));
+            let may_send = stream.may_send(&mut Context::from_waker(Waker::noop()), 8 << 20, || bytes < QUIET_BYTES);
+            may_send.then(|| stream.sent(bytes)).map(|()| stream)
+        };
+        for _ in 0..2 {
+            let large = [send(8 << 20), send(8 << 20)];
+            assert_eq!(large.each_ref().map(Option::is_some), [true, false]);
+            let small: Vec<_> = (0..100).filter_map(|_| send(32 << 10)).collect();
+            assert_eq!(small.len(), 32);
+        }
     }
 }

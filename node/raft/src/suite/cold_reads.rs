@@ -157,13 +157,13 @@ async fn groups_that_apply_from_disk_share_one_bound() {
 }
 
 #[tokio::test]
-async fn reads_from_disk_for_a_follower_count_towards_its_window() {
+async fn reads_from_disk_for_a_follower_fill_its_window_which_a_group_with_a_small_entry_passes() {
     const WINDOW_ENTRIES: usize = 48;
     let (wal, (net, receiver)) = (cold_wal(&[GROUP], true).await, node());
     let (sync, persisted) = (EffectiveSync::new(SyncMode::Always), Arc::new(|| LogIndex::new(0)));
     let log = LogStore::open(wal.clone(), GROUP, wal.group(GROUP).as_ref(), sync, persisted).unwrap();
     let shared = Arc::new(MemberState::new(receiver.liveness(), None));
-    let mut factory = Factory { net, group: GROUP, kind: GroupKind::Stream, shared };
+    let mut factory = Factory { net, group: GROUP, kind: GroupKind::Stream, shared, wal: wal.clone() };
     let (mut clients, mut streams, reads) = (Vec::new(), Vec::new(), Arc::new(AtomicUsize::new(0)));
     for _ in 0..WINDOW_ENTRIES + 10 {
         clients.push(factory.new_client(2, &openraft::EmptyNode::new()).await);
@@ -183,6 +183,16 @@ async fn reads_from_disk_for_a_follower_count_towards_its_window() {
         assert_eq!(reads.load(Relaxed), expected);
         // A stream that ends frees its space.
         drop(streams.remove(0));
+    }
+    assert!(streams.iter_mut().all(|stream| stream.next().now_or_never().is_none()));
+    for (group, bytes, passes) in [(101, 100, true), (102, ENTRY_BYTES, false)] {
+        factory.group = GroupId::new(group);
+        let (term, payload) = (log_pos(1, 0).term, command(0).slice(..bytes));
+        let entries = vec![WalEntry { index: LogIndex::new(0), term, kind: codec::ENTRY_COMMAND, payload }];
+        wal.append(AppendBatch { group: factory.group, entries, need: Need::Synced, done: Box::new(drop) });
+        let (mut client, input) = (factory.new_client(2, &openraft::EmptyNode::new()).await, futures::stream::empty());
+        let mut stream = client.stream_append(input, RPCOption::new(Duration::from_secs(1))).await.unwrap();
+        assert_eq!(stream.next().now_or_never().is_some(), passes, "only a stream that may send sees its input end");
     }
     wal.shutdown().unwrap();
 }

@@ -145,6 +145,17 @@ impl Wal {
         Ok(Cached { entries, missing: cold.iter().map(|cold| (cold.nth, cold.source.len as usize)).collect() })
     }
 
+    /// Whether the records of a group's entries, from `first` on, take less than `bytes`. It reads nothing from disk.
+    #[doc(hidden)]
+    pub fn is_shorter_than(&self, group: GroupId, first: LogIndex, bytes: usize) -> bool {
+        let (state, mut sum) = (self.shared.state.lock(), 0);
+        let Some(log) = state.groups.get(&group) else { return true };
+        log.entries_from(first).all(|(index, slot)| {
+            sum += HEADER_LEN + log.withheld.get(index).map_or(slot.len as usize, |entry| entry.payload.len());
+            sum < bytes
+        })
+    }
+
     /// The budget from which readers reserve memory for payloads that are only on disk.
     #[doc(hidden)]
     #[must_use]
