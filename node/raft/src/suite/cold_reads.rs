@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::join_all;
+use futures::stream::BoxStream;
 use headwater_core::memory::{Limits, MemoryBudget, Purpose};
 use headwater_storage::resources::{ReadPool, Resources};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::RaftLogReader;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
@@ -156,43 +158,67 @@ async fn groups_that_apply_from_disk_share_one_bound() {
     }
 }
 
-#[tokio::test]
-async fn reads_from_disk_for_a_follower_fill_its_window_which_a_group_with_a_small_entry_passes() {
-    const WINDOW_ENTRIES: usize = 48;
-    let (wal, (net, receiver)) = (cold_wal(&[GROUP], true).await, node());
+/// The entries that the window to a peer holds.
+const WINDOW_ENTRIES: usize = 48;
+
+/// Runs `test` with more replication streams to member 2 than its window holds, and the number of reads that they have
+/// started. None yields its request, as if the disk were slow.
+async fn with_slow_readers(net: &RaftNet, test: impl AsyncFnOnce(&mut Vec<BoxStream<'_, ()>>, &AtomicUsize)) {
+    let group = GroupId::new(GROUP.get() + 1);
+    let wal = cold_wal(&[group], true).await;
     let (sync, persisted) = (EffectiveSync::new(SyncMode::Always), Arc::new(|| LogIndex::new(0)));
-    let log = LogStore::open(wal.clone(), GROUP, wal.group(GROUP).as_ref(), sync, persisted).unwrap();
-    let shared = Arc::new(MemberState::new(receiver.liveness(), None));
-    let mut factory = Factory { net, group: GROUP, kind: GroupKind::Stream, shared, wal: wal.clone() };
+    let log = LogStore::open(wal.clone(), group, wal.group(group).as_ref(), sync, persisted).unwrap();
+    let (kind, shared) = (GroupKind::Stream, Arc::<MemberState>::default());
+    let mut factory = Factory { net: net.clone(), group, kind, shared, wal: wal.clone() };
     let (mut clients, mut streams, reads) = (Vec::new(), Vec::new(), Arc::new(AtomicUsize::new(0)));
     for _ in 0..WINDOW_ENTRIES + 10 {
         clients.push(factory.new_client(2, &openraft::EmptyNode::new()).await);
     }
     for client in &mut clients {
         let (mut log, reads) = (log.clone(), Arc::clone(&reads));
-        // It never yields its request, as if the disk were slow.
         let input = futures::stream::once(async move {
             reads.fetch_add(1, Relaxed);
             log.limited_get_log_entries(1, LAST + 1).await.unwrap();
             std::future::pending::<AppendEntriesRequest<TypeConfig>>().await
         });
-        streams.push(client.stream_append(input.boxed(), RPCOption::new(Duration::from_secs(1))).await.unwrap());
+        let stream = client.stream_append(input.boxed(), RPCOption::new(Duration::from_secs(1))).await.unwrap();
+        streams.push(stream.map(drop).boxed());
     }
-    for expected in [WINDOW_ENTRIES, WINDOW_ENTRIES + 1] {
-        assert!(streams.iter_mut().all(|stream| stream.next().now_or_never().is_none()));
-        assert_eq!(reads.load(Relaxed), expected);
-        // A stream that ends frees its space.
-        drop(streams.remove(0));
-    }
-    assert!(streams.iter_mut().all(|stream| stream.next().now_or_never().is_none()));
-    for (group, bytes, passes) in [(101, 100, true), (102, ENTRY_BYTES, false)] {
-        factory.group = GroupId::new(group);
-        let (term, payload) = (log_pos(1, 0).term, command(0).slice(..bytes));
-        let entries = vec![WalEntry { index: LogIndex::new(0), term, kind: codec::ENTRY_COMMAND, payload }];
-        wal.append(AppendBatch { group: factory.group, entries, need: Need::Synced, done: Box::new(drop) });
-        let (mut client, input) = (factory.new_client(2, &openraft::EmptyNode::new()).await, futures::stream::empty());
-        let mut stream = client.stream_append(input, RPCOption::new(Duration::from_secs(1))).await.unwrap();
-        assert_eq!(stream.next().now_or_never().is_some(), passes, "only a stream that may send sees its input end");
-    }
+    test(&mut streams, &reads).await;
     wal.shutdown().unwrap();
+}
+
+#[tokio::test]
+async fn reads_from_disk_for_a_follower_count_towards_its_window() {
+    with_slow_readers(&node().0, async |streams, reads| {
+        for expected in [WINDOW_ENTRIES, WINDOW_ENTRIES + 1] {
+            assert!(streams.iter_mut().all(|stream| stream.next().now_or_never().is_none()));
+            assert_eq!(reads.load(Relaxed), expected);
+            // A stream that ends frees its space.
+            drop(streams.remove(0));
+        }
+    })
+    .await;
+}
+
+#[test]
+fn a_group_with_a_long_log_commits_small_entries_while_others_fill_its_followers_window() {
+    on_two_members(async |leader, follower, net| {
+        follower.stand_for_election(false);
+        leader.initialize([1, 2].map(RaftNodeId::new).into()).await.unwrap();
+        until("it commits", || leader.state().commit_known).await;
+        let large = command(1).slice(..100_000);
+        leader.write(large.clone()).await.unwrap();
+        with_slow_readers(net, async |streams, _| {
+            assert!(streams.iter_mut().all(|stream| stream.next().now_or_never().is_none()));
+            for _ in 0..3 {
+                timeout(Duration::from_secs(5), leader.write(large.slice(..100))).await.unwrap().unwrap();
+            }
+            let mut write = std::pin::pin!(leader.write(large.clone()));
+            assert!(timeout(Duration::from_millis(200), &mut write).await.is_err(), "a large entry waits");
+            streams.clear();
+            write.await.unwrap();
+        })
+        .await;
+    });
 }
