@@ -40,7 +40,7 @@ use super::types::*;
 
 /// A read for replication or apply returns at most this many payload bytes, but at least one entry. This bounds the
 /// size of one append to a follower.
-const READ_BYTES_MAX: usize = 1 << 20;
+pub(super) const READ_BYTES_MAX: usize = 1 << 20;
 
 /// How many terms a member skips if its last vote may have been lost to a corrupt WAL tail. See `doubt`.
 pub(super) const SKIPPED_TERMS: u64 = 1000;

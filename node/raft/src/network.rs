@@ -33,13 +33,14 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::codec;
 use super::heartbeats::Heartbeats;
 use super::log_reads::{LogReads, measure_read_to_send};
+use super::log_store::READ_BYTES_MAX;
 use super::machine::SnapshotBody;
 use super::member_state::{MemberState, not_here};
 use super::notices::Notices;
 use super::snapshot_sender::{Attempts, SnapshotSender};
 use super::transfers::{TransferStats, Transfers};
 use super::types::*;
-use super::window::{InFlight, QUIET_BYTES, Windows};
+use super::window::{InFlight, Windows};
 use headwater_transport::{Asked, Kind, NodeTransport, Rejection, RequestError, Transport};
 
 /// A replication stream fails after waiting this long for an answer, or for space in the window that it shares with
@@ -503,9 +504,9 @@ where
     fn may_send(&mut self, cx: &mut Context<'_>) -> bool {
         self.yielding.take_if(|yielding| yielding.as_mut().poll(cx).is_ready());
         let was_waiting = self.in_flight.is_waiting();
-        let has_little = || self.wal.is_shorter_than(self.group, self.unsent, QUIET_BYTES);
-        let may_send =
-            self.yielding.is_none() && self.in_flight.may_send(cx, self.net.transport.capacity(), has_little);
+        // A larger entry counts as no more than a full append, or its wait could outlast `STREAM_IDLE`.
+        let unsent = || self.wal.bytes_from(self.group, self.unsent, READ_BYTES_MAX);
+        let may_send = self.yielding.is_none() && self.in_flight.may_send(cx, self.net.transport.capacity(), unsent);
         if self.in_flight.is_waiting() && !was_waiting {
             self.answered = Instant::now();
         }

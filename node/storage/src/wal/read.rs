@@ -145,15 +145,20 @@ impl Wal {
         Ok(Cached { entries, missing: cold.iter().map(|cold| (cold.nth, cold.source.len as usize)).collect() })
     }
 
-    /// Whether the records of a group's entries, from `first` on, take less than `bytes`. It reads nothing from disk.
+    /// The size of a group's records from `first` on, up to `max`. Thousands of records count as `max`, so that the WAL
+    /// is not locked for long. It reads nothing from disk.
     #[doc(hidden)]
-    pub fn is_shorter_than(&self, group: GroupId, first: LogIndex, bytes: usize) -> bool {
+    pub fn bytes_from(&self, group: GroupId, first: LogIndex, max: usize) -> usize {
+        const COUNTED_MAX: usize = 2048;
         let (state, mut sum) = (self.shared.state.lock(), 0);
-        let Some(log) = state.groups.get(&group) else { return true };
-        log.entries_from(first).all(|(index, slot)| {
+        let Some(log) = state.groups.get(&group) else { return 0 };
+        for (count, (index, slot)) in log.entries_from(first).enumerate() {
             sum += HEADER_LEN + log.withheld.get(index).map_or(slot.len as usize, |entry| entry.payload.len());
-            sum < bytes
-        })
+            if sum >= max || count == COUNTED_MAX {
+                return max;
+            }
+        }
+        sum
     }
 
     /// The budget from which readers reserve memory for payloads that are only on disk.
