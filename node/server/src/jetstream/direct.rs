@@ -1,6 +1,7 @@
 //! Direct gets: raw messages from any replica that is up to date.
 
 mod get;
+mod turns;
 
 use std::sync::Arc;
 
@@ -15,10 +16,10 @@ use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::direct::{self, BatchPosition, DirectGet};
 use headwater_protocol::status::Status;
 use headwater_replica::{Replica, View};
-use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use self::get::{Get, SLICE_BYTES, Stop};
+use self::get::{Get, SLICE_BYTES, Stop, is_light};
+pub(super) use self::turns::Turns;
 use super::large_replies::TURN_TIMEOUT;
 use crate::runtime::spawn;
 
@@ -30,8 +31,8 @@ const FRAMING_BYTES: usize = 256;
 const WAITING_BYTES: usize = 1024;
 
 /// Answers one request. Returns false if the stream does not allow direct gets, and the client then gets "no
-/// responders". Gets that need several slices take `turns`, so that the thread does other work between any two slices.
-pub(crate) fn serve(router: &Router, replica: &Replica, turns: &Arc<Mutex<()>>, msg: &Inbound<'_>) -> bool {
+/// responders".
+pub(crate) fn serve(router: &Router, replica: &Replica, turns: &Arc<Turns>, msg: &Inbound<'_>) -> bool {
     let Some(ApiRoute::DirectGet { subject, stream }) = ApiRoute::parse(msg.subject) else { return false };
     // A mirror is asked under its origin's name only if it has `mirror_direct`.
     if !replica.allows_direct() && stream == replica.spec().name {
@@ -40,12 +41,15 @@ pub(crate) fn serve(router: &Router, replica: &Replica, turns: &Arc<Mutex<()>>, 
     let Some(reply) = msg.reply else { return true };
     let mut out = Outbox::new(router, replica, reply);
     let allowed = level::check(msg.headers).map_err(|_| Status::new(412, "Required Api Level"));
-    let mut get = match allowed.and_then(|_| DirectGet::parse(subject, msg.payload)) {
-        Ok(request) => Get::new(request),
+    let (is_light, mut get) = match allowed.and_then(|_| DirectGet::parse(subject, msg.payload)) {
+        Ok(request) => (is_light(&request), Get::new(request)),
         Err(status) => return out.conclude(Err(Stop::Status(status))),
     };
-    let first = replica.read(|view| {
-        if view.state.is_applying() { Err(Stop::Later) } else { out.slice(&mut get, view, &mut Budget::slice()) }
+    let first = replica.read(|view| match is_light {
+        _ if view.state.is_applying() => Err(Stop::Later),
+        true => out.slice(&mut get, view, &mut Budget::slice()),
+        false if turns.has_time() => turns.run(|| out.slice(&mut get, view, &mut Budget::slice())),
+        false => Err(Stop::Later),
     });
     let is_complete = out.conclude(first);
     if is_complete && out.held.is_none() {
@@ -77,10 +81,12 @@ pub(crate) fn serve(router: &Router, replica: &Replica, turns: &Arc<Mutex<()>>, 
                 out.conclude(Err(Stop::Status(TOO_MANY_REQUESTS)));
                 return;
             }
-            let turn = if is_long { Some(turns.lock().await) } else { None };
-            tokio::task::yield_now().await;
-            drop(turn);
-            let slices = replica.read_in_slices(|view, budget| match out.slice(&mut get, view, budget) {
+            if is_light && !is_long {
+                tokio::task::yield_now().await;
+            } else {
+                turns.wait(is_long).await;
+            }
+            let slices = replica.read_in_slices(|view, budget| match turns.run(|| out.slice(&mut get, view, budget)) {
                 Err(Stop::Later) if !out.is_full && out.held.as_ref().is_none_or(Vec::is_empty) => {
                     out.return_permits();
                     None

@@ -7,6 +7,7 @@ use headwater_core::stream::{Damaged, Records};
 use headwater_core::subject_index::{PerSubject, Selection};
 use headwater_protocol::direct::{self, BatchPosition, DirectGet, Pick};
 use headwater_protocol::status::Status;
+use headwater_protocol::subject::has_wildcards;
 use headwater_replica::View;
 
 use super::Outbox;
@@ -22,6 +23,25 @@ const SLICE_MESSAGES: usize = 1024;
 const COLD_MESSAGES: usize = 32;
 /// The most bytes in one batch, even if the request sets no limit.
 const BATCH_BYTES_MAX: u64 = 64 << 20;
+
+/// Whether a request is sure to take a small part of a slice, because it asks for few messages and has no wildcard.
+pub(super) fn is_light(request: &DirectGet) -> bool {
+    const MESSAGES_MAX: u64 = 16;
+    let is_literal = |subject: &String| !has_wildcards(subject.as_bytes());
+    let is_direct = |pick: &Pick| match pick {
+        Pick::NextBySubject { subject, .. } | Pick::NextSince { subject, .. } | Pick::LastBySubject(subject) => {
+            is_literal(subject)
+        }
+        Pick::Seq(_) | Pick::Since(_) => true,
+    };
+    match request {
+        DirectGet::One { pick, .. } => is_direct(pick),
+        DirectGet::Batch { pick, batch, .. } => *batch <= MESSAGES_MAX && is_direct(pick),
+        DirectGet::MultiLast { subjects, .. } => {
+            subjects.len() as u64 <= MESSAGES_MAX && subjects.iter().all(is_literal)
+        }
+    }
+}
 
 /// Why a slice did not complete the answer.
 pub(super) enum Stop {

@@ -126,7 +126,7 @@ impl Ingress {
     }
 
     pub(super) fn get_directly(&self, account: &Account, replica: &Replica, msg: &Inbound<'_>) -> Attempt {
-        let turns = &self.long_gets[self.streams.threads().current()];
+        let turns = &self.get_turns[self.streams.threads().current()];
         taken_if(direct::serve(&self.broker.router(account), replica, turns, msg))
     }
 

@@ -49,8 +49,8 @@ pub(crate) struct Ingress {
     /// How many direct gets have been held. It is boxed so that counting does not evict the other fields from the
     /// caches of other threads.
     held_reads: Box<AtomicU64>,
-    /// For each shard, the queue of direct gets that continue.
-    long_gets: Vec<Arc<tokio::sync::Mutex<()>>>,
+    /// One for each shard.
+    get_turns: Vec<Arc<super::direct::Turns>>,
     own_id: NodeId,
     outstanding: Outstanding,
     /// The bytes of the requests that wait for their clients to reconnect to another node.
@@ -71,7 +71,7 @@ impl Ingress {
             streams,
             shutdown,
             held_reads: Box::default(),
-            long_gets: (0..shards).map(|_| Arc::default()).collect(),
+            get_turns: (0..shards).map(|_| Arc::default()).collect(),
             own_id,
             outstanding: Outstanding::new(own_id, handles.streams.routes(), &handles.budget),
             departing_bytes: AtomicUsize::new(0),

@@ -8,6 +8,8 @@ use async_nats::jetstream::stream::Config;
 use async_nats::{Client, Request};
 use headwater_cluster_tests::Cluster;
 use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
 
 use crate::{RECOVERED, is_long, run, sleep};
 
@@ -87,6 +89,36 @@ fn large_requests_are_atomic_and_survive_a_crash() {
             let state = cluster.stream_info(stream).await?.state;
             ensure!((state.messages, state.first_sequence) == (SUBJECTS / 2, SUBJECTS + 1), "{state:?}");
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_get_does_not_wait_for_all_the_batches_that_were_requested_before_it() {
+    const BATCHES: usize = 40;
+    run(async |cluster| {
+        if !cluster.is_headwater() {
+            return Ok(());
+        }
+        cluster.create_stream(Config { allow_direct: true, ..Cluster::stream_config("ONE", 1) }).await?;
+        let leader = cluster.leader_of("ONE").await?;
+        fill(&cluster.client(leader).await?, "ONE").await?;
+        let get = |inbox, batch| {
+            let body = json!({"seq": MESSAGES - 1000, "batch": batch}).to_string();
+            format!("PUB $JS.API.DIRECT.GET.ONE in.{inbox} {}\r\n{body}\r\n", body.len())
+        };
+        let hello = "CONNECT {\"verbose\":false,\"headers\":true}\r\nSUB in.* 1\r\n";
+        let mut conn = TcpStream::connect(cluster.nodes()[leader].url().trim_start_matches("nats://")).await?;
+        conn.write_all([hello, &get("many", 1000).repeat(BATCHES), &get("one", 1)].concat().as_bytes()).await?;
+        let (mut lines, mut received, mut ends, mut before_one) = (BufReader::new(conn).lines(), 0, 0, None);
+        while ends <= BATCHES {
+            let line = tokio::time::timeout(TIMEOUT, lines.next_line()).await??.context("it was closed")?;
+            received += usize::from(line.starts_with("HMSG in.many "));
+            ends += usize::from(line.starts_with("NATS/1.0 204"));
+            before_one = before_one.or(line.starts_with("HMSG in.one ").then_some(received));
+        }
+        ensure!(received == BATCHES * 1001, "{received} messages and ends of batches");
+        ensure!(before_one.is_some_and(|count| count < received / 2), "the get came after {before_one:?} messages");
         Ok(())
     });
 }
