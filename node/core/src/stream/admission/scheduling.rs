@@ -7,7 +7,7 @@ use headwater_protocol::mapping::SUBJECT_BYTES_MAX;
 use headwater_protocol::{rfc3339, subject};
 
 use super::reads::Probe;
-use super::{Admission, FRAME_COUNT_MAX, Plan, Publish};
+use super::{Admission, FRAME_COUNT_MAX, IN_FLIGHT_BYTES_MAX, Plan, Publish};
 use crate::frame::RecordFlags;
 use crate::ids::{StreamSeq, Timestamp};
 use crate::stream::headers::{FeatureHeaders, PublishHeaders};
@@ -96,19 +96,23 @@ impl Admission {
         }
     }
 
-    /// Admits the messages of due schedules, at most a frame's worth.
+    /// Admits the messages of due schedules, at most a frame's worth. Payloads count with their uncompressed size,
+    /// because each is decompressed and compressed again.
     pub(super) fn fire_schedules(&mut self, state: &StreamState, records: &dyn Records, now: Timestamp) {
-        let (records, mut fired) = (&Probe::new(records), 0);
+        let (records, mut fired, mut bytes) = (&Probe::new(records), 0, 0);
         for (due, seq) in state.schedules.due_at(now) {
-            if records.has_missed() || fired == FRAME_COUNT_MAX || (fired > 0 && !self.has_room()) {
+            let is_full = fired == FRAME_COUNT_MAX || bytes >= IN_FLIGHT_BYTES_MAX || (fired > 0 && !self.has_room());
+            if records.has_missed() || is_full {
                 break;
             }
-            fired += u32::from(self.fire(state, records, seq, due, now).is_some());
+            if let Some(payload_len) = self.fire(state, records, seq, due, now) {
+                (fired, bytes) = (fired + 1, bytes + payload_len);
+            }
         }
     }
 
-    /// Admits the message of one due schedule. `None` if the schedule stays due, because it cannot be read or an entry
-    /// in flight may replace or remove it.
+    /// Admits the message of one due schedule, and returns the length of its payload. `None` if the schedule stays due,
+    /// because it cannot be read or an entry in flight may replace or remove it.
     fn fire(
         &mut self,
         state: &StreamState,
@@ -116,9 +120,10 @@ impl Admission {
         seq: StreamSeq,
         due: Timestamp,
         now: Timestamp,
-    ) -> Option<()> {
-        let read = |seq| records.stored_record(seq).ok()??.published();
-        let schedule = read(seq)?;
+    ) -> Option<usize> {
+        let read = |seq| records.stored_record(seq).ok()?;
+        let stored = read(seq)?;
+        let schedule = stored.as_record();
         let own = self.last_of(state, records, schedule.subject(), seq);
         let newest = self.last_of(state, records, schedule.subject(), self.last_seq);
         if own.seq != Some(seq) || !own.is_certain || newest.seq > Some(state.last_seq()) {
@@ -128,7 +133,7 @@ impl Admission {
         let next = Pattern::of(&found).ok()??.next(due, now);
         let source = found.source.map(|source| self.stored_subject(state, records, source, now));
         let sampled = source.and_then(|source| self.last_of(state, records, &source, state.last_seq()).seq);
-        let content = sampled.map_or_else(|| Some(schedule.clone()), read)?;
+        let content = sampled.map_or_else(|| Some(stored.clone()), read)?.published()?;
 
         let mut headers = inherited_headers(content.headers());
         headers.add("Nats-Scheduler", schedule.subject());
@@ -159,7 +164,7 @@ impl Admission {
         if records.has_missed() {
             return None;
         }
-        self.store_generated(state, records.records, &publish, flags).ok()
+        self.store_generated(state, records.records, &publish, flags).ok().map(|()| publish.payload.len())
     }
 }
 

@@ -209,6 +209,22 @@ fn a_round_expires_large_messages_a_few_at_a_time() {
 }
 
 #[test]
+fn a_round_fires_large_schedules_a_few_at_a_time_however_well_they_compress() {
+    let mut world = World::new(timed());
+    world.admission.set_compressing(true);
+    let headers = [("Nats-Schedule", "@at 1970-01-01T00:00:01Z"), ("Nats-Schedule-Target", "out")];
+    for job in 0..20 {
+        world.publish(&format!("job.{job}"), &headers, &vec![0; 1 << 20]).unwrap();
+        world.drain();
+    }
+    for last in [28, 36, 40] {
+        world.tick(SECOND);
+        world.drain();
+        assert_eq!(world.live(), Vec::from_iter(last - 19..=last));
+    }
+}
+
+#[test]
 fn a_schedule_that_ends_leaves_the_other_messages_of_its_subject() {
     let mut world = World::new(timed());
     world.seq("late", &[("Nats-Schedule", "@at 1970-01-01T00:00:09Z"), ("Nats-Schedule-Target", "out")]);
