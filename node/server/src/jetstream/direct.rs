@@ -9,7 +9,7 @@ use bytes::Bytes;
 use headwater_broker::{Inbound, Router};
 use headwater_core::budget::Budget;
 use headwater_core::ids::StreamSeq;
-use headwater_core::memory::{Capacity, Growth, Permit, Purpose, Waiter};
+use headwater_core::memory::{Capacity, Growth, MemoryBudget, Permit, Purpose, Waiter};
 use headwater_core::stream::{Damaged, Records, StorageKind};
 use headwater_protocol::api::level;
 use headwater_protocol::api::route::ApiRoute;
@@ -18,87 +18,81 @@ use headwater_protocol::status::Status;
 use headwater_replica::{Replica, View};
 use tokio::time::Instant;
 
-use self::get::{Get, SLICE_BYTES, Stop, is_light};
+use self::get::{Get, SLICE_BYTES, Stop, is_simple};
 pub(super) use self::turns::Turns;
 use super::large_replies::TURN_TIMEOUT;
-use crate::runtime::spawn;
 
 const UNREADABLE: Status = Status::new(500, "Message Cannot Be Read");
 const TOO_MANY_REQUESTS: Status = Status::new(429, "Too Many Requests");
+/// Ends a batch of which a part was sent.
+const STOPPED: Status = Status::new(503, "Replica Stopped");
+/// A get is *light* while it needs no search and has sent at most this much. It then needs no [turn](Turns).
+const LIGHT_BYTES: usize = 32 << 10;
 /// The bytes that a message takes besides its content: roughly its control line and the added headers.
 const FRAMING_BYTES: usize = 256;
 /// The memory of a request that waits, without its payload.
 const WAITING_BYTES: usize = 1024;
 
-/// Answers one request. Returns false if the stream does not allow direct gets, and the client then gets "no
-/// responders".
-pub(crate) fn serve(router: &Router, replica: &Replica, turns: &Arc<Turns>, msg: &Inbound<'_>) -> bool {
-    let Some(ApiRoute::DirectGet { subject, stream }) = ApiRoute::parse(msg.subject) else { return false };
+/// How far [`serve`] got with a request.
+pub(crate) enum Served<Rest> {
+    /// The stream does not allow direct gets, so the client gets "no responders".
+    NotAllowed,
+    Answered,
+    /// The future sends the rest. It returns false if the replica stops before any of the answer is sent.
+    Waiting(Rest),
+}
+
+/// Answers one request, as far as that needs no waiting.
+pub(crate) fn serve(
+    router: &Router,
+    replica: &Replica,
+    turns: &Arc<Turns>,
+    msg: &Inbound<'_>,
+) -> Served<impl Future<Output = bool> + use<>> {
+    let Some(ApiRoute::DirectGet { subject, stream }) = ApiRoute::parse(msg.subject) else { return Served::NotAllowed };
     // A mirror is asked under its origin's name only if it has `mirror_direct`.
     if !replica.allows_direct() && stream == replica.spec().name {
-        return false;
+        return Served::NotAllowed;
     }
-    let Some(reply) = msg.reply else { return true };
+    let Some(reply) = msg.reply else { return Served::Answered };
     let mut out = Outbox::new(router, replica, reply);
     let allowed = level::check(msg.headers).map_err(|_| Status::new(412, "Required Api Level"));
-    let (is_light, mut get) = match allowed.and_then(|_| DirectGet::parse(subject, msg.payload)) {
-        Ok(request) => (is_light(&request), Get::new(request)),
-        Err(status) => return out.conclude(Err(Stop::Status(status))),
+    let request = match allowed.and_then(|_| DirectGet::parse(subject, msg.payload)) {
+        Ok(request) => request,
+        Err(status) => return out.refuse(status),
     };
-    let first = replica.read(|view| match is_light {
-        _ if view.state.is_applying() => Err(Stop::Later),
-        true => out.slice(&mut get, view, &mut Budget::slice()),
-        false if turns.has_time() => turns.run(|| out.slice(&mut get, view, &mut Budget::slice())),
-        false => Err(Stop::Later),
-    });
+    out.light_bytes = is_simple(&request).then_some(LIGHT_BYTES);
+    let mut get = Get::new(request);
+    let first = replica.read(|view| out.first_slice(&mut get, view, turns));
     let is_complete = out.conclude(first);
     if is_complete && out.held.is_none() {
-        return true;
+        return Served::Answered;
     }
-    let (held, permits, is_full) = (out.held.take(), std::mem::take(&mut out.permits), out.is_full);
-    let (turns, mut is_long) = (Arc::clone(turns), out.has_sent);
+    let (held, permits) = (out.held.take(), std::mem::take(&mut out.permits));
     let held_bytes: usize = held.iter().flatten().map(|(headers, payload)| headers.len() + payload.len()).sum();
     let unreserved_bytes = held_bytes.saturating_sub(permits.iter().map(Permit::bytes).sum());
+    // The request is kept parsed, and as it arrived.
+    let request_bytes = 2 * (msg.subject.len() + reply.len() + msg.payload.len()) + msg.headers.len();
     let budget = replica.read(|view| view.budget().clone());
     let mut permit = budget.permit(Purpose::Gets);
-    if !permit.try_grow_to(WAITING_BYTES + msg.subject.len() + msg.payload.len() + unreserved_bytes) {
+    if !permit.try_grow_to(WAITING_BYTES + request_bytes + unreserved_bytes) {
         budget.node().count_rejection(Growth::Request);
-        return out.conclude(Err(Stop::Status(TOO_MANY_REQUESTS)));
+        return out.refuse(TOO_MANY_REQUESTS);
     }
+    let Outbox { is_full, has_sent, has_begun, light_bytes, .. } = out;
     let (router, replica, reply) = (router.clone(), replica.clone(), Bytes::copy_from_slice(reply));
-    spawn(async move {
-        let (mut out, mut is_complete) =
-            (Outbox { held, permits, is_full, ..Outbox::new(&router, &replica, &reply) }, is_complete);
-        let (mut last_capacity, _permit) = (Instant::now(), permit);
-        while out.release().await && !is_complete {
-            is_long |= out.is_full || out.has_sent;
-            if !std::mem::take(&mut out.is_full) || std::mem::take(&mut out.has_sent) {
-                last_capacity = Instant::now();
-            } else if last_capacity.elapsed() < TURN_TIMEOUT {
-                let waiter = Waiter::new(budget.node());
-                tokio::time::sleep(waiter.pause()).await;
-            } else {
-                out.conclude(Err(Stop::Status(TOO_MANY_REQUESTS)));
-                return;
-            }
-            if is_light && !is_long {
-                tokio::task::yield_now().await;
-            } else {
-                turns.wait(is_long).await;
-            }
-            let slices = replica.read_in_slices(|view, budget| match turns.run(|| out.slice(&mut get, view, budget)) {
-                Err(Stop::Later) if !out.is_full && out.held.as_ref().is_none_or(Vec::is_empty) => {
-                    out.return_permits();
-                    None
-                }
-                result => Some(result),
-            });
-            let result = slices.await.or_else(|| (!replica.is_stopped()).then_some(Err(Stop::Unreadable)));
-            let Some(result) = result else { return };
-            is_complete = out.conclude(result);
+    let turns = Arc::clone(turns);
+    Served::Waiting(async move {
+        let (new, _permit) = (Outbox::new(&router, &replica, &reply), permit);
+        let mut out = Outbox { held, permits, is_full, has_sent, has_begun, light_bytes, ..new };
+        if out.finish((!is_complete).then_some(get), &turns, budget.node()).await {
+            return true;
         }
-    });
-    true
+        if out.has_begun {
+            out.deliver(&STOPPED.block(), &[]);
+        }
+        out.has_begun
+    })
 }
 
 /// Headers and payload of one message of an answer.
@@ -117,6 +111,10 @@ struct Outbox<'a> {
     is_full: bool,
     /// It has had capacity for one since this was last reset.
     has_sent: bool,
+    /// A part of the answer has left this node.
+    has_begun: bool,
+    /// What the get may still send as a light one. `None` once it is not light.
+    light_bytes: Option<usize>,
 }
 
 impl<'a> Outbox<'a> {
@@ -130,6 +128,74 @@ impl<'a> Outbox<'a> {
             unused_bytes: 0,
             is_full: false,
             has_sent: false,
+            has_begun: false,
+            light_bytes: None,
+        }
+    }
+
+    fn is_light(&self) -> bool {
+        self.light_bytes.is_some()
+    }
+
+    fn first_slice(&mut self, get: &mut Get, view: &View<'_>, turns: &Arc<Turns>) -> Result<(), Stop> {
+        if view.state.is_applying() {
+            return Err(Stop::Later);
+        }
+        if self.is_light() {
+            let result = self.slice(get, view, &mut Budget::slice());
+            if self.is_light() {
+                return result;
+            }
+        }
+        if turns.has_time() { turns.run(|| self.slice(get, view, &mut Budget::slice())) } else { Err(Stop::Later) }
+    }
+
+    /// Sends what is held, and runs the remaining slices of `get`. Returns false if the replica stops first.
+    async fn finish(&mut self, mut get: Option<Get>, turns: &Arc<Turns>, node: &Arc<MemoryBudget>) -> bool {
+        let (replica, mut last_capacity, mut is_long) = (self.replica, Instant::now(), false);
+        loop {
+            if self.held.is_some() && !replica.settled().await {
+                return false;
+            }
+            let is_wanted = self.release();
+            let Some(unfinished) = get.as_mut().filter(|_| is_wanted) else { return true };
+            is_long |= self.is_full || self.has_sent;
+            if !std::mem::take(&mut self.is_full) || std::mem::take(&mut self.has_sent) {
+                last_capacity = Instant::now();
+            } else if last_capacity.elapsed() < TURN_TIMEOUT {
+                let waiter = Waiter::new(node);
+                tokio::time::sleep(waiter.pause()).await;
+            } else {
+                return self.conclude(Err(Stop::Status(TOO_MANY_REQUESTS)));
+            }
+            let was_light = self.is_light();
+            if was_light && !is_long {
+                tokio::task::yield_now().await;
+            } else {
+                turns.wait(is_long).await;
+            }
+            // All gets whose turn came during a large entry continue together when it ends.
+            let mut has_lost_turn = !was_light && replica.read(|view| view.state.is_applying());
+            let slices = replica.read_in_slices(|view, budget| {
+                if replica.is_stopped() || (std::mem::take(&mut has_lost_turn) && !turns.has_time()) {
+                    return Some(Err(Stop::Later));
+                }
+                let result = turns.run(|| self.slice(unfinished, view, budget));
+                let must_wait =
+                    self.is_full || was_light != self.is_light() || self.held.as_ref().is_some_and(|it| !it.is_empty());
+                if must_wait || !matches!(result, Err(Stop::Later)) {
+                    return Some(result);
+                }
+                self.return_permits();
+                None
+            });
+            let result = slices.await.unwrap_or(Err(Stop::Unreadable));
+            if result.is_err() && replica.is_stopped() {
+                return false;
+            }
+            if self.conclude(result) {
+                get = None;
+            }
         }
     }
 
@@ -143,6 +209,10 @@ impl<'a> Outbox<'a> {
             return Err(Stop::Later);
         }
         let len = before.or_else(known_len).unwrap_or_else(|| view.store.stored_len(StorageKind::File, seq) as usize);
+        if let Some(left) = self.light_bytes {
+            self.light_bytes = left.checked_sub(len);
+            self.light_bytes.ok_or(Stop::Later)?;
+        }
         let bytes = if len > free_bytes { len + FRAMING_BYTES } else { 0 };
         if bytes > self.unused_bytes {
             let wanted = bytes.saturating_mul(1 + following).min(SLICE_BYTES as usize).max(bytes);
@@ -178,6 +248,11 @@ impl<'a> Outbox<'a> {
             self.held.get_or_insert_default();
         }
         get.advance(self, view, budget)
+    }
+
+    fn refuse<Rest>(&mut self, status: Status) -> Served<Rest> {
+        self.deliver(&status.block(), &[]);
+        Served::Answered
     }
 
     /// Sends the status that a slice ended with, and returns whether the answer is complete.
@@ -220,17 +295,18 @@ impl<'a> Outbox<'a> {
             held.push((headers.to_vec(), payload.to_vec()));
             return true;
         }
+        self.deliver(headers, payload)
+    }
+
+    fn deliver(&mut self, headers: &[u8], payload: &[u8]) -> bool {
+        self.has_begun = true;
         self.router.deliver(self.reply, &Inbound { subject: self.reply, reply: None, headers, payload }).any
     }
 
-    /// Sends the held messages once they are durable. Returns false if the replica stopped first, and the requester
-    /// must then retry.
-    async fn release(&mut self) -> bool {
-        let is_sent = match self.held.take() {
-            Some(held) => self.replica.settled().await && held.iter().all(|(head, payload)| self.push(head, payload)),
-            None => true,
-        };
+    /// Sends the held messages, which must be durable. Returns false if one reached no subscriber.
+    fn release(&mut self) -> bool {
+        let is_taken = self.held.take().iter().flatten().all(|(headers, payload)| self.deliver(headers, payload));
         self.return_permits();
-        is_sent
+        is_taken
     }
 }

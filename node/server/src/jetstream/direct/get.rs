@@ -24,8 +24,8 @@ const COLD_MESSAGES: usize = 32;
 /// The most bytes in one batch, even if the request sets no limit.
 const BATCH_BYTES_MAX: u64 = 64 << 20;
 
-/// Whether a request is sure to take a small part of a slice, because it asks for few messages and has no wildcard.
-pub(super) fn is_light(request: &DirectGet) -> bool {
+/// Whether a request needs no search, because it asks for few messages and has no wildcard.
+pub(super) fn is_simple(request: &DirectGet) -> bool {
     const MESSAGES_MAX: u64 = 16;
     let is_literal = |subject: &String| !has_wildcards(subject.as_bytes());
     let is_direct = |pick: &Pick| match pick {

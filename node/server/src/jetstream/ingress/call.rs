@@ -14,7 +14,9 @@ use headwater_transport::Kind;
 
 use super::wire::{Followed, Frame};
 use super::{Ingress, block_on, taken_if};
-use crate::jetstream::{consumer_input, direct};
+use crate::jetstream::consumer_input;
+use crate::jetstream::direct::{self, Served};
+use crate::runtime::spawn;
 use crate::shard::held::{Attempt, Key, Lane, OwnedMessage, Request};
 use crate::shard::no_responders::send_no_responders;
 use crate::shard::routes::LeaderLocation;
@@ -23,10 +25,20 @@ use crate::shard::routes::LeaderLocation;
 const SMALL_BYTES_MAX: usize = 1024;
 
 /// Where a pull, an ack or a direct get came from.
+#[derive(Clone)]
 pub(super) enum Origin {
     Client(Option<ConnHandle>),
     /// Another node forwarded it, so it is not forwarded again.
     Peer(Option<Followed>),
+}
+
+impl Origin {
+    fn connection(&self) -> Option<&ConnHandle> {
+        match self {
+            Self::Client(conn) => conn.as_ref(),
+            Self::Peer(_) => None,
+        }
+    }
 }
 
 impl Ingress {
@@ -125,9 +137,39 @@ impl Ingress {
         lane == Lane::Read && self.shutdown.requested.is_cancelled() && self.streams.settles_doubts()
     }
 
-    pub(super) fn get_directly(&self, account: &Account, replica: &Replica, msg: &Inbound<'_>) -> Attempt {
+    /// Answers a get from `replica`. If that stops while the get waits, the get is routed again.
+    pub(super) fn get_directly(
+        self: &Arc<Self>,
+        account: &Account,
+        replica: &Replica,
+        origin: &Origin,
+        msg: &Inbound<'_>,
+    ) -> Attempt {
         let turns = &self.get_turns[self.streams.threads().current()];
-        taken_if(direct::serve(&self.broker.router(account), replica, turns, msg))
+        let rest = match direct::serve(&self.broker.router(account), replica, turns, msg) {
+            Served::NotAllowed => return Attempt::Rejected,
+            Served::Answered => return Attempt::Taken,
+            Served::Waiting(rest) => rest,
+        };
+        let (this, account, origin, msg) = (Arc::clone(self), account.clone(), origin.clone(), OwnedMessage::new(msg));
+        let (stream, is_replicated) = (replica.spec().stream, replica.is_replicated());
+        spawn(async move {
+            let is_peers = matches!(origin, Origin::Peer(_));
+            if rest.await || (is_peers && is_replicated && this.awaits_other_leader(stream)) {
+                return;
+            }
+            if !this.call_here(&mut Turn::default(), &account, (stream, Lane::Read), origin.clone(), &msg.get()) {
+                send_no_responders(&this.broker, &account, origin.connection(), &msg.get());
+            }
+        });
+        Attempt::Taken
+    }
+
+    /// Whether peers will repeat their unanswered gets to a leader on another node.
+    fn awaits_other_leader(&self, stream: StreamId) -> bool {
+        self.streams.settles_doubts()
+            && !matches!(self.streams.leader(stream), LeaderLocation::Here(_))
+            && self.forwarded_without_leader(stream) == Attempt::Rejected
     }
 
     /// Handles a SERVICE frame from another node.
@@ -161,7 +203,7 @@ impl Ingress {
 
     /// One attempt of a [`Call`].
     fn try_call(
-        &self,
+        self: &Arc<Self>,
         account: &Account,
         (stream, lane): Key,
         origin: &Origin,
@@ -196,7 +238,7 @@ impl Ingress {
     }
 
     fn read(
-        &self,
+        self: &Arc<Self>,
         account: &Account,
         stream: StreamId,
         origin: &Origin,
@@ -210,14 +252,16 @@ impl Ingress {
         let follower = replica.filter(|r| r.is_replicated() && !r.leads() && r.serves_reads());
         if let Some(replica) = &follower {
             match replica.read_from() {
-                ReadFrom::Replica => return self.get_directly(account, replica, msg),
+                ReadFrom::Replica => return self.get_directly(account, replica, origin, msg),
                 // A stopping node holds no requests, so it leaves the get to the leader.
                 ReadFrom::Nobody if !self.shutdown.requested.is_cancelled() => return Attempt::Later,
                 ReadFrom::Nobody | ReadFrom::Leader => {}
             }
         }
         match self.streams.leader(stream) {
-            LeaderLocation::Here(replica) if replica.has_leader_lease() => self.get_directly(account, &replica, msg),
+            LeaderLocation::Here(replica) if replica.has_leader_lease() => {
+                self.get_directly(account, &replica, origin, msg)
+            }
             LeaderLocation::Here(_) => Attempt::Later,
             LeaderLocation::Node(node) if self.forward(account, (stream, Lane::Read), node, origin, msg) => {
                 Attempt::Taken
@@ -300,8 +344,7 @@ impl Request for Call {
             _ if consumer_input::is_response(msg.subject) => {}
             Origin::Peer(_) if self.ingress.leaves_to_sender(self.lane) => {}
             _ if self.lane == Lane::Read && self.ingress.report_unconfirmed(&self.account, stream, &msg) => {}
-            Origin::Client(from) => send_no_responders(&self.ingress.broker, &self.account, from.as_ref(), &msg),
-            Origin::Peer(_) => send_no_responders(&self.ingress.broker, &self.account, None, &msg),
+            origin => send_no_responders(&self.ingress.broker, &self.account, origin.connection(), &msg),
         }
     }
 }

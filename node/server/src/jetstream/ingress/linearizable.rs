@@ -3,6 +3,7 @@
 //! A get that needs a read index is held like any other request, so the limits, the order and the timeout of held
 //! requests apply to it. The oldest get of the queue requests one read index for all of them.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use headwater_broker::Inbound;
@@ -30,7 +31,7 @@ impl Ingress {
 
     /// One attempt of a get. It has a `number` if it is held.
     pub(super) fn read_linearizably(
-        &self,
+        self: &Arc<Self>,
         account: &Account,
         replica: &Replica,
         origin: &Origin,
@@ -42,7 +43,7 @@ impl Ingress {
         if serves {
             let waiting = number.map(|number| WaitingRead { number, newest: self.held_reads.load(Relaxed) });
             match replica.linearizable_read_from(waiting) {
-                ReadFrom::Replica => return self.get_directly(account, replica, msg),
+                ReadFrom::Replica => return self.get_directly(account, replica, origin, msg),
                 // A stopping node holds no requests, so it leaves the get to the leader.
                 ReadFrom::Nobody if !self.shutdown.requested.is_cancelled() => return Attempt::Later,
                 ReadFrom::Nobody | ReadFrom::Leader => {}

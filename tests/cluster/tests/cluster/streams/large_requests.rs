@@ -124,6 +124,41 @@ fn a_get_does_not_wait_for_all_the_batches_that_were_requested_before_it() {
 }
 
 #[test]
+fn a_get_that_waits_at_a_replica_that_is_removed_is_answered_by_the_leader() {
+    run(async |cluster| {
+        if !cluster.is_headwater() {
+            return Ok(());
+        }
+        let config = Config { allow_direct: true, ..Cluster::stream_config("COLD", 3) };
+        cluster.create_stream(config.clone()).await?;
+        let client = cluster.client(0).await?;
+        ask(&client, "COLD.a", json!({"n": 1})).await?;
+        cluster.wait_replicas("COLD").await?;
+        (0..3).try_for_each(|node| cluster.stop(node))?;
+        cluster.start_all().await?;
+        cluster.wait_all_recovered(RECOVERED).await?;
+        let follower = (cluster.leader_of("COLD").await? + 1) % 3;
+        let client = cluster.client(follower).await?;
+        cluster.set_faults(follower, "read blocks/ hang")?;
+        // The leader answers until the follower has a read lease.
+        let mut waiting = None;
+        for _ in 0..100 {
+            let mut get = Box::pin(ask(&client, "$JS.API.DIRECT.GET.COLD", json!({"seq": 1})));
+            if tokio::time::timeout(Duration::from_millis(500), &mut get).await.is_err() {
+                waiting = Some(get);
+                break;
+            }
+            sleep(20).await;
+        }
+        let waiting = waiting.context("no get waited for the follower's disk")?;
+        cluster.jetstream().await?.update_stream(Config { num_replicas: 1, ..config }).await?;
+        let answer = tokio::time::timeout(RECOVERED, waiting).await.context("the get got no answer")??;
+        ensure!(answer == json!({"n": 1}), "{answer}");
+        cluster.no_faults(follower)
+    });
+}
+
+#[test]
 fn a_purge_that_waits_for_the_disk_holds_up_nobody_and_gets_a_true_answer() {
     run(async |cluster| {
         for stream in ["COLD", "OTHER"] {
