@@ -6,8 +6,9 @@
 //! when its entries start to be read from disk.
 //!
 //! One append can have many megabytes, so waiting streams share the window by bytes (weighted fair queuing): one with
-//! a tenth as much to send waits for a tenth of the others. Small appends have an eighth of the window's size in
-//! addition, and wait only when that is full. A new stream counts as having the whole log to send.
+//! a tenth as much to send waits for a tenth of the others. A backlog counts as at most 1 MiB, so streams with more
+//! take equal turns. Small appends have an eighth of the window's size in addition, and wait only when that is full. A
+//! new stream counts as having the whole log to send.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
