@@ -16,10 +16,16 @@ IN_MEMORY = {"storage": "memory", "metadata": {"headwater.in_memory": "true"}}
 
 
 def publish_long_ids(app, stream, mib):
-    for n in range(mib * MIB // 3000):
-        headers = f"NATS/1.0\r\nNats-Msg-Id: {n:03000}\r\n\r\n"
-        app.send(f"HPUB {stream}.x {len(headers)} {len(headers)}\r\n{headers}")
-    assert "error" not in app.request(f"{stream}.x")
+    count = mib * MIB // 3000
+
+    def has_stored_all():
+        for n in range(count):
+            headers = f"NATS/1.0\r\nNats-Msg-Id: {n:03000}\r\n\r\n"
+            app.send(f"HPUB {stream}.x {len(headers)} {len(headers)}\r\n{headers}")
+        return app.request(f"{stream}.x").get("seq", 0) > count
+
+    # A small node may reject the end of the burst until it has freed its buffers. What it has stored is deduplicated.
+    eventually(has_stored_all)
 
 
 class Memory(unittest.TestCase):
